@@ -79,6 +79,7 @@ class Report:
       release 0.5.0 and older.
     - `version`: of MariaDB, when its server was last started. `installed_version`: of the programs that a state
       transfer and its next start use. Release 0.5.0 and older report neither.
+    - `acknowledges_alone`: its commits need no second disk. Once it is false, `position` is after all such commits.
     """
 
     name: str
@@ -100,6 +101,7 @@ class Report:
     version: str = ""
     installed_version: str = ""
     bytes_total: int | None = None
+    acknowledges_alone: bool = False
 
     @property
     def disk(self) -> DatabaseSpace | None:

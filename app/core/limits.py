@@ -195,6 +195,7 @@ SQL_TAKEOVER_SECONDS: Final = 5.0  # without a commit of any gateway, before a w
 SQL_PRIMARY_SECONDS: Final = 2.0  # between two checks of which server the database's address leads to
 SQL_SWITCHOVER_SECONDS_MAX: Final = 10.0  # operations wait for a new primary, from the loss of the last one
 SQL_RECONNECT_SECONDS: Final = 60.0  # between two checks that a listed server still accepts new connections
+SQL_READ_LEASE_SECONDS: Final = 10.0  # a Galera member is read for this long after it was seen with a second one
 SQL_READ_ONLY_RETRY_SECONDS: Final = 0.2  # between two connections to a server that is read-only
 MARIADB_VERSION_MIN: Final = (10, 6)  # the first with SKIP LOCKED
 MACHINE_PORTS_MAX: Final = 16  # that one machine of `zapfs node` probes on another; it has 12

@@ -152,7 +152,7 @@ groups:
       - alert: ZapfsDatabaseMemberDown
         expr: >-
           max by (job) (zapfs_database_members{state!~"synced|unknown"}) > 0
-          or max by (job) (zapfs_condition{code=~"database_member_down|database_member_full|machine_excluded|database_link_bad"})
+          or max by (job) (zapfs_condition{code=~"database_member_down|database_on_one_disk|database_member_full|machine_excluded|database_link_bad"})
         for: 10m
         labels: {severity: warning}
         annotations:

@@ -16,6 +16,7 @@ from app.core.health import codes
 from app.core.health.census_report import CensusReport
 from app.core.health.conditions import Condition
 from app.core.health.verdict import Verdict, joined, judge, kind_of
+from app.core.model import iso_extended
 from app.core.partitions import UNSHARDED, Shard
 from app.core.placement.cluster_map import NodeReport
 from app.core.placement.database_report import (
@@ -65,6 +66,7 @@ class GatewayHeartbeat:
         self._observed = DatabaseReport()
         self._observed_s = float("-inf")
         self._bad_links: Mapping[str, Mapping[str, str]] = {}
+        self._alone: Mapping[str, int] = {}
         self._backup = _configured_backup(running.config.settings)
         self.space = MemberSpace(DataDir(running.config.settings.data_dir), monotonic)
         self._excluded = ExcludedMachines(DataDir(running.config.settings.data_dir).excluded_machines, monotonic)
@@ -109,6 +111,9 @@ class GatewayHeartbeat:
         for member, links in self._bad_links.items():
             faults = " and a ".join(describe_link(peer, symptom) for peer, symptom in sorted(links.items()))
             yield codes.DATABASE_LINK_BAD(f"database member {member} has a {faults}", subject=member)
+        for member, since_s in self._alone.items():
+            message = f"the writes since {iso_extended(since_s)} are only on the disk of database member {member}"
+            yield codes.DATABASE_ON_ONE_DISK(message, subject=member)
 
     def _confirm_change(self) -> None:
         """The command that changed the rights waits for this heartbeat."""
@@ -136,7 +141,7 @@ class GatewayHeartbeat:
         observed = self._observer.observe(address, self.shards())
         self._by_shard = {shard.name: _as_declared(found, settings) for shard, found in observed.items()}
         weakest = min(self._by_shard.values(), key=lambda found: (found.replicas, _writer(found) is not None))
-        replication, members, replicas, disks, self._bad_links = weakest
+        replication, members, replicas, disks, self._bad_links, self._alone = weakest
         self._database, self._replicas = str(address), replicas
         self._observed, self._observed_s = DatabaseReport(replication, members), began_s
         self.space.record(disks, len(members))

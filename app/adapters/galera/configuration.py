@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 from pymysql.converters import escape_string
 
 from app.core.database_members import ANY_DONOR, Donors
-from app.core.health.database_space import MEMBER_DISK_TABLE, MEMBER_ZONE_VIEW
+from app.core.health.database_space import ALONE_TABLE, MEMBER_DISK_TABLE, MEMBER_ZONE_VIEW
 from app.core.limits import MEMBER_PORTS
 from app.core.memory_budgets import galera_cache, redo_log
 from app.core.sick_members import PEER_TABLE
@@ -18,6 +18,7 @@ ADMINISTRATOR: Final = "zapfs_supervisor"
 
 _READ_WRITE: Final = "SELECT, INSERT, UPDATE, DELETE"
 _MIGRATE: Final = f"{_READ_WRITE}, CREATE, ALTER, DROP, INDEX"
+_PUBLISHED: Final = (MEMBER_DISK_TABLE, MEMBER_ZONE_VIEW, PEER_TABLE, ALONE_TABLE)
 _UNSAFE_PROVIDER_OPTIONS: Final = frozenset(
     {
         *("pc.bootstrap", "pc.ignore_quorum", "pc.ignore_sb", "pc.npvo", "pc.weight", "evs.auto_evict"),  # the majority
@@ -170,14 +171,13 @@ def accounts_script(options: MemberOptions, local: LocalAccess) -> str:
         f"AS SELECT '{escape_string(options.zone)}' AS name",
         f"CREATE OR REPLACE TABLE {PEER_TABLE} (name VARBINARY(300) PRIMARY KEY, is_poor BOOL, "
         "symptom VARBINARY(64), machine VARBINARY(64), link_symptom VARBINARY(64), measured_s BIGINT) ENGINE = MEMORY",
+        f"CREATE OR REPLACE TABLE {ALONE_TABLE} (id INT PRIMARY KEY, since_s BIGINT) ENGINE = MEMORY",
     ]
     requirement = " REQUIRE X509" if options.requires_certificate else ""
     for user, (password, privileges) in _users(options).items():
         statements.append(f"CREATE OR REPLACE USER {user}@'%' IDENTIFIED BY '{escape_string(password)}'{requirement}")
         statements.append(f"GRANT {privileges} ON zapfs.* TO {user}@'%'")
-        statements.append(f"GRANT SELECT ON {MEMBER_DISK_TABLE} TO {user}@'%'")
-        statements.append(f"GRANT SELECT ON {MEMBER_ZONE_VIEW} TO {user}@'%'")
-        statements.append(f"GRANT SELECT ON {PEER_TABLE} TO {user}@'%'")
+        statements += (f"GRANT SELECT ON {table} TO {user}@'%'" for table in _PUBLISHED)
     if options.secondary_password:
         both = (escape_string(password) for password in (options.password, options.secondary_password))
         methods = " OR ".join(f"mysql_native_password USING PASSWORD('{password}')" for password in both)

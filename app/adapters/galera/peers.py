@@ -64,6 +64,7 @@ def parse_report(line: bytes, name: str) -> Report:
         version=str(found.get("version", "")),
         installed_version=str(found.get("installed_version", "")),
         bytes_total=found.get("bytes_total"),
+        acknowledges_alone=bool(found.get("acknowledges_alone")),
     )
 
 

@@ -26,10 +26,11 @@ from app.adapters.galera.configuration import (
     requirement_statement,
     server_options,
 )
+from app.adapters.metadata.mysql_fence import LAST_ROW
 from app.adapters.node_tls import TlsIdentity
 from app.core.database_members import ANY_DONOR, Donors, MemberLineage
 from app.core.errors import Corrupt, Unavailable
-from app.core.health.database_space import MEMBER_DISK_TABLE, DatabaseSpace
+from app.core.health.database_space import ALONE_TABLE, CLUSTER_PREFIX, MEMBER_DISK_TABLE, DatabaseSpace
 from app.runtime import service_manager
 from app.runtime.durable_files import write_shared
 from app.runtime.process import descendants, die_with_parent, reap_orphans
@@ -41,9 +42,9 @@ _QUERY_SECONDS_MAX: Final = 5
 _POLL_SECONDS: Final = 0.1
 _STATUS: Final = (
     "SHOW GLOBAL STATUS WHERE Variable_name IN "
-    "('wsrep_ready', 'wsrep_cluster_status', 'wsrep_local_state', 'wsrep_last_committed')"
+    "('wsrep_ready', 'wsrep_cluster_status', 'wsrep_local_state', 'wsrep_last_committed', 'wsrep_cluster_size')"
 )
-_WRITER: Final = "SET STATEMENT lock_wait_timeout = 0 FOR SELECT slot, writer FROM zapfs.writer_fence WHERE slot = 0"
+_WRITER: Final = f"SET STATEMENT lock_wait_timeout = 0 FOR {LAST_ROW}"
 _CAUGHT_UP: Final = ("2", "4")  # donor, synced
 
 
@@ -63,6 +64,7 @@ class ServerStatus(NamedTuple):
     has_majority: bool
     is_caught_up: bool
     position: int
+    cluster_size: int
 
 
 class AdministratorSession:
@@ -133,7 +135,7 @@ class MemberServer:
         merges them. Raises StoreError, and OSError if the listen address cannot be resolved."""
         local, identity = self.local, self._identity
         listen = str(socket.getaddrinfo(self._options.bind.strip("[]"), None)[0][4][0])
-        name = f"zapfs-{lineage.branch}"
+        name = CLUSTER_PREFIX + lineage.branch
         options = self._options
         if options.extra:
             options = replace(options, provider=programs.provider_options(options.extra))
@@ -200,7 +202,16 @@ class MemberServer:
             return None
         has_majority = found.get("wsrep_cluster_status") == "Primary"
         is_caught_up = has_majority and found["wsrep_ready"] == "ON" and found["wsrep_local_state"] in _CAUGHT_UP
-        return ServerStatus(has_majority, is_caught_up, int(found.get("wsrep_last_committed", -1)))
+        position = int(found.get("wsrep_last_committed", -1))
+        return ServerStatus(has_majority, is_caught_up, position, int(found.get("wsrep_cluster_size", 0)))
+
+    def set_alone(self, *, is_alone: bool) -> None:
+        """Tell the gateways whether a commit needs no second disk. Raises Unavailable."""
+        begin = f"INSERT IGNORE INTO {ALONE_TABLE} VALUES (1, UNIX_TIMESTAMP())"  # noqa: S608 -- a constant
+        try:
+            self._session.query(begin if is_alone else f"DELETE FROM {ALONE_TABLE}")  # noqa: S608 -- a constant
+        except (pymysql.MySQLError, OSError) as error:
+            raise Unavailable(f"the local MariaDB: {error}") from error
 
     def publish_space(self, disk: DatabaseSpace) -> None:
         """Show the free bytes of the disk to the gateways."""
@@ -211,7 +222,7 @@ class MemberServer:
     def is_writer(self) -> bool:
         """Whether gateways use this member. False if that is unknown, as before the first schema migration."""
         with suppress(pymysql.MySQLError, OSError):  # the table may not exist yet; `status` reports a lost server
-            return dict(self._session.query(_WRITER)).get("0") == self._options.name
+            return self._options.name in dict(self._session.query(_WRITER)).values()
         return False
 
     def admit_writes(self) -> None:

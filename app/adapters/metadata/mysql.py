@@ -2,6 +2,7 @@
 
 - A transaction has a connection to itself, and is retried while that is safe. If the connection is lost during COMMIT,
   the outcome is unknown and nothing is retried. Concurrent object writes share transactions (mysql_group_commit.py).
+- On ZapFS's own replicated database, a change returns only once a second member has it (mysql_confirmation.py).
 - Statements whose results are not read yet wait, and are sent with the next ones in one round trip.
 - Only the primary is used: reads of a replica may be old. mysql_writer.py finds it among several servers.
 
@@ -27,6 +28,13 @@ from app.adapters.metadata.database import Database, Result, SqlSession, Values
 from app.adapters.metadata.mysql_address import MysqlAddress as MysqlAddress
 from app.adapters.metadata.mysql_address import keyspace_target
 from app.adapters.metadata.mysql_address import parse_mysql_url as parse_mysql_url
+from app.adapters.metadata.mysql_confirmation import (
+    Confirmations,
+    Receipt,
+    after_commit,
+    receipt_of,
+    require_second_member,
+)
 from app.adapters.metadata.mysql_connection import (
     Connection,
     ReplicationKind,
@@ -48,11 +56,12 @@ from app.adapters.metadata.mysql_errors import (
     is_routing_error,
     store_error,
 )
+from app.adapters.metadata.mysql_fence import FENCE, rows_of
 from app.adapters.metadata.mysql_group_commit import FOOTPRINTS, BatchFormer, Footprint
 from app.adapters.metadata.mysql_merging import execute_merged
 from app.adapters.metadata.mysql_pool import CallsInProgress, ConnectionPool
 from app.adapters.metadata.mysql_results import run_statements, skipped_last
-from app.adapters.metadata.mysql_writer import FENCE, WriterLocator
+from app.adapters.metadata.mysql_writer import WriterLocator
 from app.adapters.metadata.sharded import ShardedStore
 from app.adapters.metadata.shards import ShardRouter
 from app.adapters.metadata.vitess import (
@@ -201,17 +210,25 @@ class Pipeline:
         self._in_transaction = True
         self._add("START TRANSACTION")
         if self.connection.replication is ReplicationKind.GALERA:
-            self.execute(FENCE, (self.usage_slot,))
+            self.execute(FENCE, rows_of(self.usage_slot))
         self._opening = len(self._texts)
 
-    def commit(self) -> None:
-        """Send the waiting statements and COMMIT. The transaction is durable on return."""
+    def commit(self) -> Receipt | None:
+        """Send the waiting statements and COMMIT. The transaction is on the server's disk on return. Returns what a
+        second member must confirm, if anything."""
         if not self._begun and len(self._texts) == self._opening:
-            return  # the transaction is empty
+            return None  # the transaction is empty
         self._add("COMMIT")
         self.committing = True
-        self.send()
-        self._begun = self.committing = False
+        counter = self._add(after_commit(self.usage_slot), "after commit") if self.connection.is_supervised else None
+        try:
+            self.send()
+        except pymysql.MySQLError as error:
+            if counter is None or skipped_last(error):
+                raise
+            raise OSError(f"after the commit: {error_text(error)}") from error  # another type would cause a retry
+        self._begun = self._in_transaction = self.committing = False
+        return None if counter is None else receipt_of(self.connection, counter.fetchone())
 
     def rollback(self) -> None:
         """Discard the waiting statements, and roll back what was sent."""
@@ -275,21 +292,24 @@ class _RetryableError(Exception):
 class MysqlDatabase:
     """shards.ShardDatabase on MySQL or MariaDB."""
 
-    def __init__(self, pool: ConnectionPool, shard: Shard) -> None:
+    def __init__(self, pool: ConnectionPool, shard: Shard, confirmations: Confirmations) -> None:
         self._pool = pool
+        self._confirmations = confirmations
         self._shard = shard
         self._calls = CallsInProgress()
 
     def change(self, partition: int, operation: Callable[[SqlSession], T]) -> T:
-        """See Database.change. OutcomeUnknown: the connection was lost during COMMIT."""
+        """See Database.change. OutcomeUnknown: the connection was lost during COMMIT, or no member confirmed it."""
 
-        def transaction(session: Pipeline) -> T:
+        def transaction(session: Pipeline) -> tuple[T, Receipt | None]:
             session.begin()
-            result = operation(session)
-            session.commit()
-            return result
+            return operation(session), session.commit()
 
-        return self.read(partition, transaction)
+        with self._calls:
+            result, receipt = self._run_with_retries(partition, transaction)
+            if receipt is not None:
+                self._confirmations.wait(receipt)
+        return result
 
     def read(self, partition: int, query: Callable[[Pipeline], T]) -> T:
         """See Database.read."""
@@ -300,6 +320,7 @@ class MysqlDatabase:
         """See Database.close."""
         self._calls.close()
         self._pool.close()
+        self._confirmations.close()
 
     def _run_with_retries(self, partition: int, work: Callable[[Pipeline], T]) -> T:
         """Run `work` until it succeeds, within SQL_TRIES_MAX and SQL_RETRY_SECONDS_MAX. Waits for a new primary."""
@@ -332,8 +353,12 @@ class MysqlDatabase:
         session = Pipeline(connection, self._shard, partition)
         sound = False
         try:
+            require_second_member(connection)
             result = work(session)
             sound = True
+        except ReadOnlyServer as error:
+            self._pool.forget_primary()
+            raise _RetryableError(error, queued_s) from error
         except (pymysql.MySQLError, OSError) as error:
             if is_read_only(error):
                 self._pool.forget_primary()
@@ -409,6 +434,20 @@ def cursor(address: MysqlAddress) -> Iterator[Cursor]:
         drop_connection(connection)
 
 
+def confirm(cursor: Cursor, address: MysqlAddress) -> None:
+    """Commit on a `cursor`, and wait until a second member has all that it has read and written. Only ZapFS's own
+    replicated database needs that. Raises OutcomeUnknown, and the driver's errors."""
+    connection = cast(Connection, cursor.connection)
+    if connection.is_supervised:
+        cursor.execute("COMMIT")
+        session = Pipeline(connection)
+        session.begin()
+        session.send()
+        if receipt := session.commit():
+            with closing(Confirmations(address)) as confirmations:
+                confirmations.wait(receipt)
+
+
 def list_shards(address: MysqlAddress) -> tuple[Shard, ...]:
     """The shards of a database, in order; `address.of_shard` leads to each. Raises as `connect`."""
     if address.shards:
@@ -471,12 +510,13 @@ def _open_router(address: MysqlAddress, connections: int) -> ShardRouter:
     shard, since it may be divided at any time."""
 
     def open_shard(shard: Shard) -> MysqlDatabase:
-        return MysqlDatabase(_open_pool(address.of_shard(shard), connections), shard)
+        of_shard = address.of_shard(shard)
+        return MysqlDatabase(_open_pool(of_shard, connections), shard, Confirmations(of_shard))
 
     if address.shards:
         return ShardRouter(list_shards(address), partial(list_shards, address), open_shard)
     pool = _open_pool(address, connections)
-    database = MysqlDatabase(pool, UNSHARDED)
+    database = MysqlDatabase(pool, UNSHARDED, Confirmations(address))
     with suppress(ShardedKeyspace):  # that is Vitess too
         if not address.others:  # otherwise a failover may be in progress, and the read waits for it
             pool.give(pool.take(), sound=True)

@@ -1,5 +1,6 @@
 """Opens a connection to one MySQL or MariaDB server, and checks the server's configuration."""
 
+import math
 import ssl
 from collections.abc import Mapping
 from contextlib import suppress
@@ -10,7 +11,7 @@ from typing import Any, Final, TypeAlias
 import gevent.socket as green
 import gevent.ssl as green_ssl
 import pymysql
-from pymysql.constants import CLIENT
+from pymysql.constants import CLIENT, ER
 
 from app.adapters.metadata.mysql_address import MysqlAddress
 from app.adapters.metadata.mysql_errors import (
@@ -25,6 +26,7 @@ from app.adapters.metadata.mysql_errors import (
 )
 from app.adapters.metadata.vitess import greets_as_vitess, is_vitess, require_unsharded, without_consolidation
 from app.core.errors import Unavailable, WrongDatabase
+from app.core.health.database_space import ALONE_TABLE, CLUSTER_PREFIX
 from app.core.limits import (
     MARIADB_VERSION_MIN,
     MIB,
@@ -57,6 +59,10 @@ class Connection(pymysql.Connection):
     partition: int | None = None  # the one that it addresses now, if that is known
     checked_variables: tuple[str, ...] = ()  # those that this server has
     checked_values: object = None  # see `recheck_session`
+    member_name = ""  # in Galera
+    cluster_name = ""
+    is_supervised = False  # by `zapfs database serve` of release 0.7.0 or later, so its commits are confirmed
+    supported_s = -math.inf  # see `require_second_member`
 
     def query(self, sql: str | bytes, unbuffered: bool = False) -> Any:
         """Every cursor sends its statements through this, also a streaming one. Only bulk inserts are bytes."""
@@ -82,8 +88,10 @@ _SESSION: Final = (
     "'log_bin', 'sync_binlog', 'binlog_format', 'wsrep_on', 'group_replication_single_primary_mode', 'sql_mode', "
     "'read_only', 'innodb_read_only', 'tx_read_only', 'transaction_read_only', 'offline_mode', 'time_zone', "
     "'max_allowed_packet', 'character_set_client', 'collation_connection', 'tx_isolation', 'transaction_isolation', "
-    "'group_replication_consistency', 'wsrep_provider_options', 'wsrep_osu_method')"
+    "'group_replication_consistency', 'wsrep_provider_options', 'wsrep_osu_method', 'wsrep_cluster_name', "
+    "'wsrep_node_incoming_address')"
 )
+COUNT_ALONE: Final = f"SELECT count(*) FROM {ALONE_TABLE}"
 _IDENTITY: Final = "SELECT @@hostname, @@port, @@server_id, @@datadir, @@read_only"
 _RESET_CONNECTION: Final = 0x1F  # a command of the protocol, which the driver does not offer
 _OFF: Final = ("OFF", "0")
@@ -187,11 +195,25 @@ def prepare_session(connection: Connection, address: MysqlAddress) -> None:
     connection.is_mariadb = _is_mariadb(server)
     if server.get("wsrep_on") == "ON":
         connection.replication = ReplicationKind.GALERA
+        connection.member_name = server.get("wsrep_node_incoming_address", "")
+        connection.cluster_name = server.get("wsrep_cluster_name", "")
+        connection.is_supervised = connection.cluster_name.startswith(CLUSTER_PREFIX) and _has_alone_table(connection)
         connection.cursor().execute(_GALERA_SESSION)
     elif "group_replication_single_primary_mode" in server:
         connection.replication = ReplicationKind.GROUP
         if consistency := group_consistency(server):
             connection.cursor().execute(f"SET SESSION group_replication_consistency = '{consistency}'")
+
+
+def _has_alone_table(connection: Connection) -> bool:
+    """A supervisor of an earlier release grants no access to it. The query also works without a majority."""
+    try:
+        connection.cursor().execute(f"SET STATEMENT wsrep_sync_wait = 0, wsrep_dirty_reads = ON FOR {COUNT_ALONE}")
+    except pymysql.MySQLError as error:
+        if error_code(error) not in (*NO_TABLES, ER.TABLEACCESS_DENIED_ERROR):
+            raise
+        return False
+    return True
 
 
 def _prepare_for_partitions(connection: Any) -> None:

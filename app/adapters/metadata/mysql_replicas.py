@@ -28,7 +28,14 @@ from app.adapters.metadata.mysql_errors import ReadOnlyServer, UnsupportedServer
 from app.adapters.metadata.mysql_peers import Exclusion, read_peer_view
 from app.adapters.metadata.mysql_writer import lists_all_members
 from app.core.errors import Unavailable
-from app.core.health.database_space import MEMBER_DISK_TABLE, MEMBER_ZONE_VIEW, DatabaseSpace, MemberDisks, member_space
+from app.core.health.database_space import (
+    ALONE_TABLE,
+    MEMBER_DISK_TABLE,
+    MEMBER_ZONE_VIEW,
+    DatabaseSpace,
+    MemberDisks,
+    member_space,
+)
 from app.core.limits import (
     DATABASE_MEMBERS_MAX,
     DATABASE_OBSERVATION_SECONDS_MAX,
@@ -62,6 +69,7 @@ _GROUP_LAG: Final = (
 _DISK: Final = f"SELECT min(bytes_free), min(bytes_total), UNIX_TIMESTAMP() - min(measured_s) FROM {MEMBER_DISK_TABLE}"
 _IDENTITY: Final = "SELECT @@hostname, @@wsrep_node_incoming_address, @@version"
 _ZONE: Final = f"SELECT name FROM {MEMBER_ZONE_VIEW}"
+_ALONE: Final = f"SELECT since_s FROM {ALONE_TABLE}"
 _GALERA_STATES: Final = {"2": states.DONOR, "4": states.SYNCED}  # by wsrep_local_state; the others are joining
 _GROUP_STATES: Final = {"ONLINE": states.SYNCED, "RECOVERING": states.JOINING, "UNREACHABLE": states.UNREACHABLE}
 
@@ -70,7 +78,7 @@ class Observation(NamedTuple):
     """The observed replication state of the database.
 
     `replication`, `members`: as in DatabaseReport. `replicas`: hosts that may fail at the same time. `bad_links`: of
-    each member, as in PeerView.
+    each member, as in PeerView. `alone`: since when a member has acknowledged writes without a second disk.
     """
 
     replication: str
@@ -78,6 +86,7 @@ class Observation(NamedTuple):
     replicas: int
     disks: Mapping[str, DatabaseSpace | None] = {}
     bad_links: Mapping[str, Mapping[str, str]] = {}
+    alone: Mapping[str, int] = {}
 
 
 class ServerView(NamedTuple):
@@ -96,6 +105,7 @@ class ServerView(NamedTuple):
     bad_links: Mapping[str, str] = {}
     is_vtgate: bool = False
     version: str = ""
+    alone_since_s: int | None = None
 
     @property
     def is_in_galera_majority(self) -> bool:
@@ -212,7 +222,9 @@ def observation_of(views: Sequence[ServerView]) -> Observation:
     excluded = _exclusions(views)
     disks = {address: disk for view in views for address, disk in view.disks.items() if address not in excluded}
     bad_links = {view.address: view.bad_links for view in views if view.bad_links and view.address not in excluded}
-    return Observation(replication, tuple(map(_bounded, members[:DATABASE_MEMBERS_MAX])), replicas, disks, bad_links)
+    alone = {view.address: view.alone_since_s for view in views if view.alone_since_s is not None}
+    listed = tuple(map(_bounded, members[:DATABASE_MEMBERS_MAX]))
+    return Observation(replication, listed, replicas, disks, bad_links, alone if len(members) > 1 else {})
 
 
 def _galera_members(views: Sequence[ServerView]) -> list[DatabaseMember]:
@@ -313,8 +325,8 @@ def _read_view(cursor: Cursor, listed: str, replication: ReplicationKind) -> Ser
         cursor.execute("SET SESSION group_replication_consistency = 'EVENTUAL'")
     status = {as_text(name).lower(): as_text(value) for name, value in query(cursor, _STATUS)}
     if replication is ReplicationKind.GALERA:
-        fence = _optional(cursor, "SELECT writer FROM writer_fence ORDER BY slot LIMIT 1")
-        writer = as_text(fence[0][0]) if fence else ""
+        fence = _optional(cursor, "SELECT slot, writer FROM writer_fence ORDER BY slot DESC LIMIT 1")
+        writer = as_text(fence[0][1]) if fence else ""
         hostname, name, version = map(as_text, query(cursor, _IDENTITY)[0])
         zone = "".join(as_text(row[0]) for row in _optional(cursor, _ZONE))
         disks = _read_disk(cursor, name)
@@ -330,6 +342,7 @@ def _read_view(cursor: Cursor, listed: str, replication: ReplicationKind) -> Ser
             exclusions=exclusions,
             bad_links=bad_links,
             version=plain_version(version),
+            alone_since_s=next((int(since_s) for (since_s,) in _optional(cursor, _ALONE)), None),
         )
     status = {name: value for name, value in status.items() if not name.startswith("wsrep_")}
     group = _read_group(cursor) if replication is ReplicationKind.GROUP else ()

@@ -20,6 +20,7 @@ import gevent
 import pymysql
 
 from app.adapters.metadata.mysql_address import MysqlAddress
+from app.adapters.metadata.mysql_confirmation import require_second_member
 from app.adapters.metadata.mysql_connection import (
     Connection,
     ReplicationKind,
@@ -29,7 +30,6 @@ from app.adapters.metadata.mysql_connection import (
     recheck_session,
 )
 from app.adapters.metadata.mysql_errors import (
-    FENCE_COLUMN,
     NO_TABLES,
     MachineExcluded,
     ReadOnlyServer,
@@ -38,18 +38,13 @@ from app.adapters.metadata.mysql_errors import (
     UnsupportedServer,
     error_code,
 )
+from app.adapters.metadata.mysql_fence import COUNT_OWN_ROWS, Fence, name_writer, read_fence
 from app.adapters.metadata.mysql_peers import PeerView, read_peer_view
 from app.core.callbacks import do_nothing
 from app.core.errors import Unavailable, WrongDatabase
 from app.core.limits import SQL_PROBE_SECONDS_MAX, SQL_TAKEOVER_SECONDS, SQL_USAGE_SLOTS
 from app.core.sick_members import describe_symptom
 from app.runtime.progress_timer import ProgressTimer
-
-FENCE: Final = (
-    f"UPDATE writer_fence SET {FENCE_COLUMN} = IF(writer = @@wsrep_node_incoming_address, {FENCE_COLUMN} + 1, NULL) "
-    "WHERE slot = ?"
-)
-"""The first statement of a transaction on Galera. The column is NOT NULL, so it fails on all members but the writer."""
 
 _GALERA_STATUS: Final = (
     "SHOW GLOBAL STATUS WHERE Variable_name IN ('wsrep_ready', 'wsrep_incoming_addresses', 'wsrep_cluster_size')"
@@ -62,13 +57,6 @@ _GROUP_STATUS: Final = (
 _ACCESS_DENIED: Final = 1142
 
 
-class _Fence(NamedTuple):
-    """The state of the table `writer_fence`."""
-
-    writer: str = ""  # that all rows name; "" if one is missing
-    commits: int = 0  # grows with every transaction of any gateway
-
-
 class _Candidate(NamedTuple):
     """A server that accepts writes. Only a member of Galera may not be the writer. `name`: its own name in the fence.
     `is_orphaned`: the fence's writer is not in the cluster. `is_doubtful`: see PeerView. `is_vtgate`: it is used
@@ -78,7 +66,7 @@ class _Candidate(NamedTuple):
     connection: Connection
     is_writer: bool = True
     name: str = ""
-    fence: _Fence = _Fence()
+    fence: Fence = Fence()
     is_orphaned: bool = False
     is_doubtful: bool = False
     is_vtgate: bool = False
@@ -133,7 +121,7 @@ class WriterLocator:
         self._has_other_kind = False  # whether a server that is no vtgate has ever responded
         self._probes: dict[MysqlAddress, list[_Probe]] = {server: [] for server in self._servers}
         self._kept: dict[MysqlAddress, Connection] = {}
-        self._unusable: tuple[_Fence, float] | None = None  # without a usable writer, and since when it is unchanged
+        self._unusable: tuple[Fence, float] | None = None  # without a usable writer, and since when it is unchanged
 
     def connect(self, progress: Callable[[], object] = do_nothing) -> Connection:
         """A connection to the writer. `progress()` changes while the writer responds on other connections; a slow login
@@ -346,7 +334,7 @@ def _is_galera_writer(connection: Connection) -> bool:
     """Needs no status variables, which are costly: a member without a majority refuses to read the fence."""
     _read_peers(connection)
     cursor = connection.cursor()
-    cursor.execute("SELECT count(*) FROM writer_fence WHERE writer = @@wsrep_node_incoming_address")
+    cursor.execute(COUNT_OWN_ROWS)
     return bool(cursor.fetchall()[0][0] == SQL_USAGE_SLOTS)
 
 
@@ -356,7 +344,7 @@ def _examine_galera(server: MysqlAddress, connection: Connection) -> _Candidate:
     name = str(cursor.fetchall()[0][0])
     peers = _read_peers(connection)
     try:
-        fence = _read_fence(connection, "")  # before the members, which are then at least as new
+        fence = read_fence(cursor)  # before the members, which are then at least as new
     except pymysql.MySQLError as error:
         if error_code(error) not in NO_TABLES:
             raise
@@ -365,6 +353,7 @@ def _examine_galera(server: MysqlAddress, connection: Connection) -> _Candidate:
     status = {str(variable): str(value) for variable, value in cursor.fetchall()}
     if status["wsrep_ready"] != "ON":
         raise ReadOnlyServer(f"{server}: the member is not synced with a majority (wsrep_ready is OFF)")
+    require_second_member(connection)
     members = status["wsrep_incoming_addresses"].split(",")
     if members.count(name) != 1 or name in ("", "AUTO"):
         raise UnsupportedServer(f"{server}: wsrep_node_incoming_address must be this member's own HOST:PORT")
@@ -374,28 +363,17 @@ def _examine_galera(server: MysqlAddress, connection: Connection) -> _Candidate:
     return _Candidate(server, connection, fence.writer == name, name, fence, is_orphaned, peers.is_doubtful)
 
 
-def _read_fence(connection: Connection, locking: str) -> _Fence:
-    cursor = connection.cursor()
-    cursor.execute(f"SELECT count(*), min(writer), max(writer), sum({FENCE_COLUMN}) FROM writer_fence{locking}")
-    ((rows, first, last, commits),) = cursor.fetchall()
-    return _Fence(str(first) if rows == SQL_USAGE_SLOTS and first == last else "", int(commits or 0))
-
-
 def _take_over(candidate: _Candidate) -> None:
     """Make the candidate the writer, unless another gateway has used the writer or moved it to a third member."""
     cursor = candidate.connection.cursor()
     cursor.execute("START TRANSACTION")
-    fence = _read_fence(candidate.connection, " FOR UPDATE")
+    fence = read_fence(cursor, " FOR UPDATE")
     if fence.writer != candidate.name:
         if fence.writer != candidate.fence.writer:
             raise ReadOnlyServer(f"the database's writer has just changed to {fence.writer}")
         if fence != candidate.fence and not candidate.is_orphaned:
             raise ReadOnlyServer(f"the database's writer {fence.writer} serves other gateways")
-        cursor.executemany(
-            f"INSERT INTO writer_fence (slot, writer, {FENCE_COLUMN}) VALUES (%s, %s, %s) "
-            "ON DUPLICATE KEY UPDATE writer = VALUES(writer)",
-            [(slot, candidate.name, 0) for slot in range(SQL_USAGE_SLOTS)],
-        )
+        name_writer(cursor, candidate.name)
     cursor.execute("COMMIT")
 
 

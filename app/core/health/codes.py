@@ -368,6 +368,12 @@ DATABASE_MEMBER_DOWN: Final = ConditionKind(
     "a database member is not synced",
     "run `zapfs database members`; start or replace the member, and do not stop another one",
 )
+DATABASE_ON_ONE_DISK: Final = ConditionKind(
+    "database_on_one_disk",
+    WARNING,
+    "new writes are on the disk of only one database member",
+    "keep that machine running until another member is synced; `zapfs database members` shows the progress",
+)
 TOPOLOGY_UNREACHABLE: Final = ConditionKind(
     "topology_unreachable",
     WARNING,

@@ -11,6 +11,9 @@ MEMBER_DISK_TABLE: Final = "zapfs_member.disk"
 """A member's supervisor publishes its free space in this table, which is in memory and is not replicated."""
 MEMBER_ZONE_VIEW: Final = "zapfs_member.zone"
 """And its zone in this view, which it creates at each start."""
+ALONE_TABLE: Final = "zapfs_member.alone"
+"""Has a row, with the time of its beginning, while the member acknowledges commits without a second disk."""
+CLUSTER_PREFIX: Final = "zapfs-"  # of Galera's cluster name under a supervisor; the branch follows
 MEMBER_BALLAST_BYTES: Final = 64 * MIB  # InnoDB extends its system tablespace by this much
 FULL_SYMPTOM: Final = "disk_full"
 """Why a member is excluded for lack of space."""

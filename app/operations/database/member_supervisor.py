@@ -19,6 +19,7 @@ from app.adapters.galera.peers import Peers
 from app.adapters.galera.server import NO_HISTORY, GaleraPosition, MemberServer
 from app.adapters.galera.system_tables import upgrade_system_tables
 from app.core.callbacks import always_false, empty_dict
+from app.core.database_confirmation import acknowledges_alone
 from app.core.database_members import (
     ANY_DONOR,
     DISK_HANG_SECONDS,
@@ -81,6 +82,8 @@ class MemberSupervisor:
         self._log = log
         self._order: tuple[Sequence[str], float] = (), 0.0
         self._position = GaleraPosition()
+        self._cluster_size = 0
+        self._is_alone = False  # as the gateways see it; the report follows together with the next position
         self._failed_starts = 0
         self._upgrade_failure = ""
         self.members: Callable[[], tuple[str, ...]] = lambda: report.members
@@ -189,7 +192,9 @@ class MemberSupervisor:
         detail = decision.reason
         if self._failed_starts > 1:
             detail += f"; this is attempt {self._failed_starts}, and the member's log shows why the others failed"
-        self._publish(Phase.BOOTSTRAPPING if is_bootstrap else Phase.JOINING, detail, lineage=lineage)
+        self._is_alone = is_bootstrap
+        phase = Phase.BOOTSTRAPPING if is_bootstrap else Phase.JOINING
+        self._publish(phase, detail, lineage=lineage, acknowledges_alone=is_bootstrap)
         if is_bootstrap:
             self._prepare_bootstrap(before, lineage)
         else:
@@ -243,7 +248,7 @@ class MemberSupervisor:
             if is_admitted and disk.blocked_seconds() >= DISK_HANG_SECONDS:
                 self._publish(Phase.DETACHED, f"the disk of {self._directory.data} does not complete writes", "error")
             else:
-                is_admitted = self._observe(lineage, is_admitted=is_admitted)
+                is_admitted = self._observe(lineage, {**latest, **self.probed()}, is_admitted=is_admitted)
             is_settled = self._report.phase is Phase.SYNCED and not lineage.is_alone
             if is_settled and (probed := self._probed_if_all_synced()):
                 latest = probed
@@ -269,17 +274,21 @@ class MemberSupervisor:
                 return
         self._publish(Phase.CHECKING, f"mariadbd exited with code {code}; its messages are above", "error")
 
-    def _observe(self, lineage: MemberLineage, *, is_admitted: bool) -> bool:
+    def _observe(self, lineage: MemberLineage, latest: Reports, *, is_admitted: bool) -> bool:
         """Publish the server's state, and admit writes when it is first synced. Returns whether they are admitted."""
         disk = self._measure_disk()
+        if self._report.phase is Phase.SYNCED:
+            self._follow_confirmers(latest)
         status = self._server.status()
         if status is not None and status.is_caught_up:
+            self._cluster_size = status.cluster_size
             self._server.publish_space(disk)
             self._follow_requirement()
-            own: dict[str, Any] = {"is_writer": self._server.is_writer()}
+            own: dict[str, Any] = {"is_writer": self._server.is_writer(), "acknowledges_alone": self._is_alone}
             if not is_admitted:
                 self._directory.complete(lineage)
                 self._upgrade_failure = self._upgrade_system_tables()
+                self._server.set_alone(is_alone=self._is_alone)
                 self._server.admit_writes()
                 self._failed_starts = 0
             own["is_operational"] = True
@@ -293,6 +302,16 @@ class MemberSupervisor:
             detail = "it is not part of a majority" if status else "mariadbd does not respond"
             self._publish(Phase.DETACHED, detail, "warning", is_operational=is_admitted and status is not None)
         return is_admitted
+
+    def _follow_confirmers(self, latest: Reports) -> None:
+        """Tell the gateways whether they must have commits confirmed."""
+        is_alone = acknowledges_alone(self._report, self._cluster_size, latest)
+        if is_alone and not self._is_alone:
+            self._log("info", "database member alone", "no other member is synced, so new writes are on one disk")
+        self._is_alone |= is_alone  # a statement that fails may still take effect
+        with warn_on_error("the need for confirmations is not published", Unavailable):
+            self._server.set_alone(is_alone=is_alone)
+            self._is_alone = is_alone
 
     def _follow_requirement(self) -> None:
         with warn_on_error("the requirement of client certificates is not applied", Unavailable, OSError):

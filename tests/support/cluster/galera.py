@@ -80,6 +80,12 @@ class Galera:
         for number in numbers:
             self.processes.pop(number).wait()
 
+    def stop(self, *numbers: int) -> None:
+        """One after another, as at an orderly shutdown."""
+        for number in numbers:
+            self.processes[number].terminate()
+            assert self.processes.pop(number).wait(SECONDS_MAX) == 0
+
     def reports(self):
         return self._peers.collect()
 

@@ -8,7 +8,8 @@ import pytest
 from app.adapters.metadata import mysql_writer
 from app.adapters.metadata.mysql_address import parse_mysql_url
 from app.adapters.metadata.mysql_errors import MachineExcluded, ReadOnlyServer, UnsupportedServer
-from app.adapters.metadata.mysql_writer import WriterLocator, _Candidate, _Fence
+from app.adapters.metadata.mysql_fence import Fence
+from app.adapters.metadata.mysql_writer import WriterLocator, _Candidate
 from app.core.errors import Unavailable
 from app.core.limits import SQL_TAKEOVER_SECONDS
 
@@ -31,7 +32,7 @@ class Gateway:
         found = self._members.get(server.host, Unavailable("no response"))
         if isinstance(found, Unavailable):
             return found
-        return _Candidate(server, server.host, False, server.host, _Fence("a", self.commits), **found)
+        return _Candidate(server, server.host, False, server.host, Fence("a", self.commits), **found)
 
     def search(self):
         """The new writer, if any. Afterwards the delay of a takeover passes."""

@@ -1,0 +1,121 @@
+"""The confirmation of commits on one real Galera cluster. Each test leaves three synced members."""
+
+from contextlib import ExitStack, closing
+
+import gevent
+import pytest
+
+from app.adapters.metadata import mysql, mysql_confirmation
+from app.adapters.metadata.mysql import MysqlStore, parse_mysql_url
+from app.core.errors import OutcomeUnknown
+from tests.support.cluster.galera import PASSWORD, running_galera
+from tests.support.database_observation import observe_database
+from tests.support.waiting import until, wait_until
+
+pytestmark = [pytest.mark.timeout(900), pytest.mark.cluster]
+
+
+@pytest.fixture(scope="module")
+def galera(tmp_path_factory):
+    with running_galera(tmp_path_factory.mktemp("galera")) as cluster:
+        wait_until(lambda: not observe_database(parse_mysql_url(cluster.url)).alone, describe=cluster.logs)
+        yield cluster
+
+
+@pytest.fixture
+def store(galera):
+    with closing(MysqlStore(galera.url, 4)) as opened:
+        yield opened
+
+
+def followers(galera):
+    writer = galera.writer()
+    return [number for number in range(3) if number != writer]
+
+
+def block(stack, galera, number):
+    """The member receives writes, but applies none until the returned connection is closed."""
+    blocker = galera.connect(number)
+    stack.callback(lambda: blocker.open and blocker.close())
+    blocker.cursor().execute("FLUSH TABLES WITH READ LOCK")
+    return blocker
+
+
+def test_a_commit_returns_only_when_a_follower_has_applied_it(galera, store):
+    writer = galera.writer()
+    with ExitStack() as stack:
+        blockers = [block(stack, galera, number) for number in followers(galera)]
+        commit = gevent.spawn(store.note_put, "waits", b"")
+        until(lambda: galera.sql(writer, "SELECT 1 FROM note WHERE name = 'waits'"))
+        assert not gevent.wait([commit], 1)
+        blockers[1].close()
+        commit.get()
+
+
+def test_a_commit_without_a_confirmation_has_an_unknown_outcome(galera, store, monkeypatch):
+    monkeypatch.setattr(mysql_confirmation, "SQL_RETRY_SECONDS_MAX", 1)
+    address = parse_mysql_url(galera.url)
+    with mysql.cursor(address) as cursor, ExitStack() as stack:
+        for number in followers(galera):
+            block(stack, galera, number)
+        with pytest.raises(OutcomeUnknown, match="no second database member"):
+            store.note_put("unknown", b"")
+        with pytest.raises(OutcomeUnknown):
+            mysql.confirm(cursor, address)
+
+
+def test_commits_continue_while_either_follower_applies_nothing(galera, store):
+    for number in followers(galera) * 2:
+        with ExitStack() as stack:
+            block(stack, galera, number)
+            for _ in range(5):
+                store.note_put("one follower", b"%d" % number)
+            other = 3 - number - galera.writer()
+            assert galera.sql(other, "SELECT document FROM note WHERE name = 'one follower'") == ((b"%d" % number,),)
+
+
+def test_a_gateway_that_lists_only_the_writer_finds_the_followers(galera):
+    with closing(MysqlStore(f"mysql://zapfs:{PASSWORD}@{galera.names[galera.writer()]}/zapfs", 1)) as store:
+        store.note_put("after growth", b"stored")
+        assert store.note_get("after growth") == b"stored"
+
+
+def test_an_error_after_the_commit_repeats_nothing(galera, store, monkeypatch):
+    def count(db):
+        runs.append(db.execute("UPDATE note SET document = CONCAT(document, 'x') WHERE name = 'once'").rowcount)
+
+    runs = []
+    store.note_put("once", b"")
+    monkeypatch.setattr(mysql, "after_commit", lambda _: "SIGNAL SQLSTATE '08S01' SET MYSQL_ERRNO = 1047")
+    with pytest.raises(OutcomeUnknown):
+        store._database.change(count)
+    assert (runs, store.note_get("once")) == ([1], b"x")
+
+
+def test_a_last_member_writes_alone_until_the_upgrade_is_finalized_and_the_status_says_so(galera, store):
+    def alone():
+        return list(observe_database(parse_mysql_url(galera.url)).alone)
+
+    writer, others = galera.writer(), followers(galera)
+    galera.stop(*others)
+    store.note_put("alone", b"")
+    assert alone() == [galera.names[writer]]
+    galera.start(*others)
+    galera.wait_synced()
+    wait_until(lambda: not alone(), describe=galera.logs)
+    assert not list(galera.root.glob("*/ballot.json"))
+
+
+def test_a_member_of_an_earlier_release_commits_without_confirmations(galera):
+    privilege = "SELECT ON zapfs_member.alone"
+    writer = galera.writer()
+    galera.sql(writer, "SET SESSION wsrep_on = OFF", f"REVOKE {privilege} FROM zapfs")
+    try:
+        with ExitStack() as stack:
+            store = stack.enter_context(closing(MysqlStore(galera.url, 1)))
+            for number in followers(galera):
+                block(stack, galera, number)
+            store.note_put("as before", b"stored")
+            assert store.note_get("as before") == b"stored"
+    finally:
+        galera.sql(writer, "SET SESSION wsrep_on = OFF", f"GRANT {privilege} TO zapfs")
