@@ -1,9 +1,8 @@
 """Decides what a member of the replicated database does next, from the reports of all members.
 
-Galera acknowledges a write when it is on the writer's disk and in the memory of the others. After a power failure only
-the most advanced member may therefore have it. The rule is: **a stopped cluster is bootstrapped only when all members
-have reported their position, and only by the most advanced one.** An unknown position blocks the bootstrap until an
-operator decides to continue without that member.
+Until members have ballots (database_majority.py), a write may be on only one disk. The rule is then: **a stopped
+cluster is bootstrapped only when all members have reported their position, and only by the most advanced one.** An
+unknown position blocks the bootstrap until an operator decides to continue without that member.
 
 Manual: docs/internals/replicated-database.md.
 """
@@ -13,6 +12,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Final, NamedTuple
 
+from app.core.database_ballots import Ballot, Rank
 from app.core.health.database_space import DatabaseSpace, member_space
 from app.core.link_traffic import Period
 from app.core.mariadb_versions import can_copy, series, upgrade_advice
@@ -48,8 +48,9 @@ class Data(StrEnum):
 
 
 class MemberLineage(NamedTuple):
-    """Which database a member has. Each time an operator continues without a member, a new `branch` of the next
-    `generation` leaves the branch `parent` at the position `fork`. `is_alone`: no other member has begun to join it."""
+    """Which database a member has. At each election, and when an operator continues without a member, a new `branch`
+    of a later `generation` leaves the branch `parent` at the position `fork`. `is_alone`: it is new or an operator's,
+    and no other member has begun to join it."""
 
     database_id: str = ""
     branch: str = ""
@@ -80,6 +81,8 @@ class Report:
     - `version`: of MariaDB, when its server was last started. `installed_version`: of the programs that a state
       transfer and its next start use. Release 0.5.0 and older report neither.
     - `acknowledges_alone`: its commits need no second disk. Once it is false, `position` is after all such commits.
+    - `is_finalized`: it has seen that the database shuts out old gateways. Release 0.6.0 and older never report that.
+    - `table_bytes`: the size of a full copy of it. `copied_percent`: None unless it joins or waits for its turn.
     """
 
     name: str
@@ -102,6 +105,19 @@ class Report:
     installed_version: str = ""
     bytes_total: int | None = None
     acknowledges_alone: bool = False
+    is_finalized: bool = False
+    ballot: Ballot | None = None
+    table_bytes: int = 0
+    copied_percent: int | None = None
+
+    @property
+    def rank(self) -> Rank | None:
+        """None if it may have forgotten writes that it has confirmed."""
+        if self.ballot is None or self.data not in (Data.INTACT, Data.INCOMPLETE):
+            return None
+        if self.data is Data.INCOMPLETE:
+            return self.ballot.floor
+        return Rank(max((fork.generation for fork in self.ballot.reached(self.position)), default=-1), self.position)
 
     @property
     def disk(self) -> DatabaseSpace | None:
@@ -122,14 +138,18 @@ class Action(StrEnum):
     JOIN = "join"
     SET_ASIDE = "set aside"  # move the data away, then join
     BOOTSTRAP = "bootstrap"
+    QUEUE = "queue"  # wait until another member has joined
+    PROMISE = "promise"  # store the ballot, and keep waiting
 
 
 class MemberDecision(NamedTuple):
-    """The next action of a database member. `lineage`: of the cluster to join or to bootstrap."""
+    """The next action of a database member. `lineage`: of the cluster to join or to bootstrap. `ballot`: what an
+    action other than waiting stores."""
 
     action: Action
     reason: str
     lineage: MemberLineage = MemberLineage()
+    ballot: Ballot | None = None
 
 
 class Donors(NamedTuple):
@@ -150,7 +170,7 @@ def decide(own: Report, earlier: Reports, latest: Reports, without: Collection[s
     """
     if symptom := exclusions(latest).get(own.name):
         cure = "it has free space" if symptom == Symptom.DISK_FULL else "the other members' probes succeed again"
-        return _wait(f"{_excluded_because(symptom)}. It rejoins when {cure}")
+        return wait(f"{_excluded_because(symptom)}. It rejoins when {cure}")
     if synced := [report for report in latest.values() if report.phase is Phase.SYNCED]:
         return _decide_beside_running(own, synced)
     needed = [name for name in own.members if name not in without]
@@ -160,15 +180,15 @@ def decide(own: Report, earlier: Reports, latest: Reports, without: Collection[s
         unknown = [*missing, *(report.name for report in waiting if report.data in (Data.EMPTY, Data.DAMAGED))]
         start = f"Start {'them' if len(missing) > 1 else 'it'}"
         reason = f"{', '.join(missing)} did not respond, and may have the latest writes. {start}"
-        return _wait(reason, unknown if holders else ())
+        return wait(reason, unknown if holders else ())
     reports = [latest[name] for name in needed]
     for report in reports:
         if sorted(report.members) != sorted(own.members):
-            return _wait(f"{report.name} has other database_members; use the same list on all members")
+            return wait(f"{report.name} has other database_members; use the same list on all members")
         if report.phase is not Phase.WAITING:
-            return _wait(f"{report.name} is {report.phase}")
+            return wait(f"{report.name} is {report.phase}")
     if any(report.name not in earlier or earlier[report.name].token != report.token for report in reports):
-        return _wait("confirming that all members are waiting")
+        return wait("confirming that all members are waiting")
     return _decide_bootstrap(own, reports, is_forced=bool(without))
 
 
@@ -177,6 +197,8 @@ def stop_reason(own: Report, seconds: float, latest: Reports, without: Collectio
     its phase has changed nor whether another member is synced."""
     others = [report for report in latest.values() if report.name != own.name]
     synced = [report for report in others if report.phase is Phase.SYNCED]
+    if highest_promise(latest, own.lineage.database_id) > own.lineage.generation:
+        return "the other members restart the database without it"
     for report in synced:
         if report.lineage.database_id == own.lineage.database_id and report.lineage.generation > own.lineage.generation:
             return f"an operator has continued without this member on {report.name}"
@@ -187,12 +209,19 @@ def stop_reason(own: Report, seconds: float, latest: Reports, without: Collectio
     if synced:
         is_stuck = own.phase is Phase.DETACHED and seconds >= DETACHED_SECONDS
         return "it has not rejoined the running cluster" if is_stuck else ""
-    # While a member is unreachable, a stop gains nothing, and Galera may still recover by itself.
-    is_complete = all(name in latest or name in without for name in own.members)
+    # While too few members are reachable, a stop gains nothing, and Galera may still recover by itself.
+    absent = sum(name not in latest and name not in without for name in own.members)
+    is_complete = not absent or (absent == 1 and bool(others and own.ballot and own.ballot.members))
     is_regrouping = any(report.excluded for report in latest.values())
     if seconds >= (REGROUP_SECONDS if is_regrouping else STALLED_SECONDS) and is_complete:
         return "no member has a majority, so all restart from the most advanced one"
     return ""
+
+
+def highest_promise(latest: Reports, database_id: str) -> int:
+    """The generation before which no member may run that database; -1 if none has a ballot for it."""
+    ballots = (report.ballot for report in latest.values() if report.ballot)
+    return max((ballot.promised for ballot in ballots if ballot.database_id == database_id), default=-1)
 
 
 def exclusions(latest: Reports) -> dict[str, str]:
@@ -230,11 +259,11 @@ def must_leave(own: Report, disk_blocked_seconds: float, latest: Reports) -> boo
 
 def _decide_beside_running(own: Report, synced: Collection[Report]) -> MemberDecision:
     if own.data is Data.INTACT and not any(own.name in report.members for report in synced):
-        return _wait("it is not in the database_members of the running members, so it may have been replaced")
+        return wait("it is not in the database_members of the running members, so it may have been replaced")
     decision = _decide_join(own, max(synced, key=lambda report: report.lineage.generation))
     if decision.action is not Action.WAIT and not _suitable_donors(own, synced):  # every attempt would fail
         versions = [report.installed_version for report in synced]
-        return _wait(upgrade_advice(own.installed_version, versions, "this machine"))
+        return wait(upgrade_advice(own.installed_version, versions, "this machine"))
     return decision
 
 
@@ -243,9 +272,9 @@ def _decide_join(own: Report, donor: Report) -> MemberDecision:
     if own.data in (Data.EMPTY, Data.INCOMPLETE):
         return MemberDecision(Action.JOIN, f"copying the database of {donor.name}", lineage)
     if own.lineage.database_id != lineage.database_id:
-        return _wait(f"this member has another database than {donor.name}; move it out of database_dir to join")
+        return wait(f"this member has another database than {donor.name}; move it out of database_dir to join")
     if own.lineage.generation > lineage.generation:
-        return _wait(f"{donor.name} was given up by an operator, and must stop first")
+        return wait(f"{donor.name} was given up by an operator, and must stop first")
     if own.data is Data.DAMAGED:
         return MemberDecision(Action.SET_ASIDE, "its data is damaged", lineage)
     is_before_fork = own.lineage.branch == lineage.parent and own.position <= lineage.fork
@@ -256,17 +285,17 @@ def _decide_join(own: Report, donor: Report) -> MemberDecision:
 
 def _decide_bootstrap(own: Report, reports: Collection[Report], *, is_forced: bool) -> MemberDecision:
     if damaged := [report.name for report in reports if report.data is Data.DAMAGED]:
-        return _wait(f"the data of {', '.join(damaged)} is damaged, and may have had the latest writes", damaged)
+        return wait(f"the data of {', '.join(damaged)} is damaged, and may have had the latest writes", damaged)
     holders = [report for report in reports if report.data in (Data.INTACT, Data.SINGLE)]
     if len({report.lineage.database_id or report.name for report in holders}) > 1:
         names = ", ".join(report.name for report in holders)
-        return _wait(f"{names} do not have the same database; move the unwanted ones out of database_dir")
+        return wait(f"{names} do not have the same database; move the unwanted ones out of database_dir")
     best = _most_advanced(holders or reports, compares_versions=all(report.version for report in reports))
     empty = [report.name for report in reports if report.data is Data.EMPTY]
     if empty and best.data is Data.INTACT and not best.lineage.is_alone:
-        return _wait(f"the data of {', '.join(empty)} is missing, and may have had the latest writes", empty)
+        return wait(f"the data of {', '.join(empty)} is missing, and may have had the latest writes", empty)
     if best.name != own.name:
-        return _wait(f"{best.name} bootstraps the cluster")
+        return wait(f"{best.name} bootstraps the cluster")
     if best.data is not Data.INTACT:
         reason = "converting the single server" if holders else "creating a new database"
         return MemberDecision(Action.BOOTSTRAP, reason, MemberLineage(own.token, own.token, is_alone=True))
@@ -288,6 +317,7 @@ def _most_advanced(reports: Collection[Report], *, compares_versions: bool) -> R
     return min(reports, key=rank)
 
 
-def _wait(reason: str, unknown: Collection[str] = ()) -> MemberDecision:
+def wait(reason: str, unknown: Collection[str] = ()) -> MemberDecision:
+    """`unknown`: the members that an operator could give up."""
     advice = f". If that cannot be fixed, run `{CONTINUE_COMMAND} {' '.join(unknown)}`" if unknown else ""
     return MemberDecision(Action.WAIT, reason + advice)

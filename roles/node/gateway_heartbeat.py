@@ -67,6 +67,7 @@ class GatewayHeartbeat:
         self._observed_s = float("-inf")
         self._bad_links: Mapping[str, Mapping[str, str]] = {}
         self._alone: Mapping[str, int] = {}
+        self._admits_old_gateways = False
         self._backup = _configured_backup(running.config.settings)
         self.space = MemberSpace(DataDir(running.config.settings.data_dir), monotonic)
         self._excluded = ExcludedMachines(DataDir(running.config.settings.data_dir).excluded_machines, monotonic)
@@ -93,6 +94,7 @@ class GatewayHeartbeat:
 
         self._running.run_every("readiness", limits.HEARTBEAT_SECONDS, check).run_now()
         self._running.run_every("replicas", limits.DATABASE_OBSERVE_SECONDS, self._observe_database).run_now()
+        self._running.run_every("old gateways", limits.HEARTBEAT_SECONDS, self._shut_out_old_gateways)
 
     def watch_backups(self, record: Callable[[], BackupRecord]) -> None:
         """Report the scheduled database backups. While `record()` fails, the last known backup keeps growing older."""
@@ -141,11 +143,17 @@ class GatewayHeartbeat:
         observed = self._observer.observe(address, self.shards())
         self._by_shard = {shard.name: _as_declared(found, settings) for shard, found in observed.items()}
         weakest = min(self._by_shard.values(), key=lambda found: (found.replicas, _writer(found) is not None))
-        replication, members, replicas, disks, self._bad_links, self._alone = weakest
+        replication, members, replicas, disks, self._bad_links, self._alone, self._admits_old_gateways = weakest
         self._database, self._replicas = str(address), replicas
         self._observed, self._observed_s = DatabaseReport(replication, members), began_s
         self.space.record(disks, len(members))
         self._excluded.record(members)
+
+    def _shut_out_old_gateways(self) -> None:
+        """That is how the members learn of the finalization. A gateway that is not ready may have a wrong database."""
+        if self._admits_old_gateways and self.is_ready and self._cluster.state().is_finalized:
+            stores.shut_out_old_gateways(self._running.config.settings)
+            self._admits_old_gateways = False
 
     def _beat(self) -> None:
         settings, verdict = self._running.config.settings, self._verdict

@@ -170,7 +170,8 @@ def accounts_script(options: MemberOptions, local: LocalAccess) -> str:
         f"CREATE OR REPLACE SQL SECURITY INVOKER VIEW {MEMBER_ZONE_VIEW} "
         f"AS SELECT '{escape_string(options.zone)}' AS name",
         f"CREATE OR REPLACE TABLE {PEER_TABLE} (name VARBINARY(300) PRIMARY KEY, is_poor BOOL, "
-        "symptom VARBINARY(64), machine VARBINARY(64), link_symptom VARBINARY(64), measured_s BIGINT) ENGINE = MEMORY",
+        "symptom VARBINARY(64), machine VARBINARY(64), link_symptom VARBINARY(64), measured_s BIGINT, "
+        "copied_percent INT) ENGINE = MEMORY",
         f"CREATE OR REPLACE TABLE {ALONE_TABLE} (id INT PRIMARY KEY, since_s BIGINT) ENGINE = MEMORY",
     ]
     requirement = " REQUIRE X509" if options.requires_certificate else ""

@@ -3,19 +3,23 @@
 `zapfs-member.json` in MariaDB's directory holds the lineage. A full state transfer deletes it with everything else,
 and it is written again only when the new copy is durable. `joining.json`, outside that directory, lists the files from
 before a join, so that an interrupted transfer is recognized even if it has deleted only some of them.
+`ballot.json` is outside too, because a member keeps its promises during a transfer.
 """
 
-import errno
 import json
+import os
 import shutil
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Final
 
+from app.adapters.galera.set_aside import FOLDER, delete, rename_or_copy, size_of
+from app.core.database_ballots import Ballot
 from app.core.database_members import Data, MemberLineage
+from app.core.errors import Corrupt
 from app.core.health.database_space import DatabaseSpace, member_space
-from app.runtime.durable_files import make_directory, sync_directory, sync_file_system, write_shared
+from app.runtime.durable_files import delete_durably, make_directory, sync_directory, sync_file_system, write_shared
 from app.runtime.mounts import missing_mount
 
 _TABLE_FILES: Final = ("ibdata1", "ib_logfile0", "*/*.ibd", "*/*.frm", "*/*.MA[DI]")
@@ -42,6 +46,10 @@ class MemberDirectory:
         return self.root / "joining.json"
 
     @property
+    def _ballot(self) -> Path:
+        return self.root / "ballot.json"
+
+    @property
     def _galera_state(self) -> Path:
         return self.data / "grastate.dat"
 
@@ -61,6 +69,34 @@ class MemberDirectory:
         if (self.data / "ibdata1").exists():
             return Data.SINGLE, MemberLineage()
         return (Data.DAMAGED if self._entries() else Data.EMPTY), MemberLineage()
+
+    def read_ballot(self) -> Ballot | None:
+        """None if there is none. Raises Corrupt."""
+        try:
+            return Ballot.parse(json.loads(self._ballot.read_bytes()))
+        except FileNotFoundError:
+            return None
+        except (ValueError, LookupError, TypeError) as error:
+            raise Corrupt(f"{self._ballot} is damaged") from error
+
+    def write_ballot(self, ballot: Ballot | None) -> None:
+        """None deletes it."""
+        if ballot is not None:
+            write_shared(self._ballot, json.dumps(asdict(ballot)).encode())
+        elif self._ballot.exists():
+            delete_durably(self._ballot)
+
+    def is_joining(self) -> bool:
+        """Whether the data may be newer than its marker."""
+        return self._joining.exists()
+
+    def table_bytes(self) -> int:
+        """About what a full copy transfers."""
+        return size_of(path for pattern in ("ibdata1", "undo*", "*/*.ibd") for path in self.data.glob(pattern))
+
+    def received_bytes(self) -> int:
+        """Of a transfer in progress."""
+        return size_of(Path(parent, name) for parent, _, names in os.walk(self.data / ".sst") for name in names)
 
     def space(self) -> DatabaseSpace:
         """Of the disk that has the data, or that will receive it."""
@@ -93,16 +129,22 @@ class MemberDirectory:
         return not all(any(map(entry.match, _TRANSFER_FILES)) for entry in self._entries())
 
     def set_aside(self, name: str) -> Path:
-        """Move the data into a new directory, which nothing deletes. Returns that directory."""
+        """Move the data into a new directory, and return that."""
         self.begin_copy()
-        target = self.root / "set-aside" / name
+        target = self.root / FOLDER / name
         target.mkdir(mode=0o700, parents=True)
-        copied = [entry for entry in self._entries() if not _rename_or_copy(entry, target / entry.name)]
+        copied = [entry for entry in self._entries() if not rename_or_copy(entry, target / entry.name)]
         sync_file_system(target)
         for entry in copied:
-            shutil.rmtree(entry) if _is_directory(entry) else entry.unlink()
+            delete(entry)
         sync_directory(self.data)
         return target
+
+    def discard(self) -> None:
+        """Delete the data, as a full copy would."""
+        self.begin_copy()
+        for entry in self._entries():
+            delete(entry)
 
     def saved_position(self, history: str) -> int:
         """The position that Galera wrote at a clean shutdown in this history; -1 if there is none."""
@@ -129,22 +171,3 @@ class MemberDirectory:
 
     def _entries(self) -> list[Path]:
         return [entry for entry in self.data.iterdir() if entry.name not in _IGNORED] if self.data.exists() else []
-
-
-def _rename_or_copy(source: Path, target: Path) -> bool:
-    """False if it was copied to another file system. The source must then stay until the copy is durable."""
-    try:
-        source.rename(target)
-    except OSError as error:
-        if error.errno != errno.EXDEV:
-            raise
-        if _is_directory(source):
-            shutil.copytree(source, target, symlinks=True)
-        else:
-            shutil.copy2(source, target, follow_symlinks=False)
-        return False
-    return True
-
-
-def _is_directory(path: Path) -> bool:
-    return path.is_dir() and not path.is_symlink()

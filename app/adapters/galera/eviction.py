@@ -39,6 +39,7 @@ class PeerRow(NamedTuple):
     symptom: str  # "" unless it is excluded
     machine: str  # its IP address while its whole machine is excluded, unless another member has that address too
     link_symptom: str  # "" unless the link to it has a fault, and it is not excluded
+    copied_percent: int | None = None  # as in its report
 
 
 class Evictor:
@@ -81,7 +82,8 @@ class Evictor:
         """Show the state of the other members to the gateways."""
         rows = ", ".join(
             f"('{escape_string(peer.name)}', {peer.is_poor}, '{escape_string(peer.symptom)}', "
-            f"'{escape_string(peer.machine)}', '{escape_string(peer.link_symptom)}', UNIX_TIMESTAMP())"
+            f"'{escape_string(peer.machine)}', '{escape_string(peer.link_symptom)}', UNIX_TIMESTAMP(), "
+            f"{'NULL' if peer.copied_percent is None else int(peer.copied_percent)})"
             for peer in peers
         )
         self._query(f"REPLACE INTO {PEER_TABLE} VALUES {rows}")  # noqa: S608 -- escaped

@@ -19,6 +19,7 @@ from typing import Any, Final
 
 from app.adapters.galera.configuration import MemberAddress
 from app.adapters.node_tls import TlsIdentity, socket_context
+from app.core.database_ballots import Ballot
 from app.core.database_members import Data, MemberLineage, Phase, Report
 from app.core.limits import DATABASE_MEMBERS_MAX, KIB
 from app.core.link_traffic import Period
@@ -35,6 +36,7 @@ ECHO_BYTES_MAX: Final = 64 * KIB
 def report_as_json(report: Report) -> dict[str, Any]:
     """A report as JSON values."""
     values = {field.name: getattr(report, field.name) for field in fields(report)}  # asdict would copy every value
+    values["ballot"] = report.ballot and asdict(report.ballot)
     return values | {"lineage": report.lineage._asdict(), "vote": report.vote and asdict(report.vote)}
 
 
@@ -65,6 +67,10 @@ def parse_report(line: bytes, name: str) -> Report:
         installed_version=str(found.get("installed_version", "")),
         bytes_total=found.get("bytes_total"),
         acknowledges_alone=bool(found.get("acknowledges_alone")),
+        is_finalized=bool(found.get("is_finalized")),
+        ballot=Ballot.parse(found["ballot"]) if found.get("ballot") else None,
+        table_bytes=int(found.get("table_bytes", 0)),
+        copied_percent=found.get("copied_percent"),
     )
 
 

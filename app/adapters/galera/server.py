@@ -26,7 +26,7 @@ from app.adapters.galera.configuration import (
     requirement_statement,
     server_options,
 )
-from app.adapters.metadata.mysql_fence import LAST_ROW
+from app.adapters.metadata.mysql_fence import LAST_ROW, is_finalized
 from app.adapters.node_tls import TlsIdentity
 from app.core.database_members import ANY_DONOR, Donors, MemberLineage
 from app.core.errors import Corrupt, Unavailable
@@ -44,7 +44,7 @@ _STATUS: Final = (
     "SHOW GLOBAL STATUS WHERE Variable_name IN "
     "('wsrep_ready', 'wsrep_cluster_status', 'wsrep_local_state', 'wsrep_last_committed', 'wsrep_cluster_size')"
 )
-_WRITER: Final = f"SET STATEMENT lock_wait_timeout = 0 FOR {LAST_ROW}"
+_WRITER: Final = f"SET STATEMENT lock_wait_timeout = 0 FOR {LAST_ROW.format('zapfs.writer_fence')}"
 _CAUGHT_UP: Final = ("2", "4")  # donor, synced
 
 
@@ -219,11 +219,23 @@ class MemberServer:
         with warn_on_error("free space not published", pymysql.MySQLError):  # gateways see the age of the last row
             self._session.query(f"REPLACE INTO {MEMBER_DISK_TABLE} VALUES ({row})")  # noqa: S608 -- numbers only
 
-    def is_writer(self) -> bool:
-        """Whether gateways use this member. False if that is unknown, as before the first schema migration."""
+    def fence(self) -> tuple[bool, bool]:
+        """Whether gateways use this member, and whether old ones are shut out. Both are false if that is unknown, as
+        before the first schema migration."""
         with suppress(pymysql.MySQLError, OSError):  # the table may not exist yet; `status` reports a lost server
-            return self._options.name in dict(self._session.query(_WRITER)).values()
-        return False
+            for slot, writer in self._session.query(_WRITER):
+                return writer == self._options.name, is_finalized(int(slot))
+        return False, False
+
+    def flush_received(self) -> None:
+        """Wait until the writes up to the last `status` are on the disk, as a causal read does. Raises Unavailable."""
+        try:
+            self._session.query("SET SESSION wsrep_on = ON, wsrep_sync_wait = 1")
+            self._session.query("SELECT 1, 1")
+        except (pymysql.MySQLError, OSError) as error:
+            raise Unavailable(f"the local MariaDB: {error}") from error
+        finally:
+            self._session.close()  # the other statements must not be replicated
 
     def admit_writes(self) -> None:
         """Let gateways use the server. Raises Unavailable."""

@@ -421,9 +421,9 @@ def connect(address: MysqlAddress, response_s: int = SQL_RESPONSE_SECONDS_MAX) -
 
 
 @contextmanager
-def cursor(address: MysqlAddress) -> Iterator[Cursor]:
+def cursor(address: MysqlAddress, response_s: int = SQL_MIGRATION_SECONDS_MAX) -> Iterator[Cursor]:
     """A connection of its own for one task, such as a migration, with a long time limit. Raises StoreError."""
-    connection = connect(address, SQL_MIGRATION_SECONDS_MAX)
+    connection = connect(address, response_s)
     try:
         if connection.is_vitess:
             lift_time_limits(connection)

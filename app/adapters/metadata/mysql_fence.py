@@ -25,8 +25,8 @@ FENCE: Final = (
 """The first statement of a transaction, for the `rows_of` its slot. The column is NOT NULL, so it fails on all members
 but the writer."""
 COUNT_OWN_ROWS: Final = f"SELECT count(*) FROM writer_fence WHERE writer = @@wsrep_node_incoming_address AND {_IN_USE}"
-LAST_ROW: Final = "SELECT slot, writer FROM zapfs.writer_fence ORDER BY slot DESC LIMIT 1"
-"""It is never a retired one."""
+LAST_ROW: Final = "SELECT slot, writer FROM {} ORDER BY slot DESC LIMIT 1"
+"""For the name of the table. That row is never a retired one."""
 
 
 class Fence(NamedTuple):

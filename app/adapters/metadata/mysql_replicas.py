@@ -25,6 +25,7 @@ from app.adapters.metadata.mysql_connection import (
 )
 from app.adapters.metadata.mysql_dump import as_text, query
 from app.adapters.metadata.mysql_errors import ReadOnlyServer, UnsupportedServer, is_connection_lost
+from app.adapters.metadata.mysql_fence import LAST_ROW, is_finalized
 from app.adapters.metadata.mysql_peers import Exclusion, read_peer_view
 from app.adapters.metadata.mysql_writer import lists_all_members
 from app.core.errors import Unavailable
@@ -46,9 +47,9 @@ from app.core.limits import (
 from app.core.mariadb_versions import plain_version
 from app.core.partitions import Shard
 from app.core.placement import database_report as states
-from app.core.placement.database_report import DatabaseMember
+from app.core.placement.database_report import DatabaseMember, describe_copy
 from app.core.placement.margins import host_failures_survived
-from app.core.sick_members import describe_symptom
+from app.core.sick_members import PEER_ROW_SECONDS_MAX, PEER_TABLE, describe_symptom
 from app.runtime.progress_timer import ProgressTimer
 
 _SLOW_PROBE_SECONDS_MAX: Final = DATABASE_OBSERVATION_SECONDS_MAX
@@ -70,6 +71,10 @@ _DISK: Final = f"SELECT min(bytes_free), min(bytes_total), UNIX_TIMESTAMP() - mi
 _IDENTITY: Final = "SELECT @@hostname, @@wsrep_node_incoming_address, @@version"
 _ZONE: Final = f"SELECT name FROM {MEMBER_ZONE_VIEW}"
 _ALONE: Final = f"SELECT since_s FROM {ALONE_TABLE}"
+_COPIED: Final = (
+    f"SELECT name, copied_percent FROM {PEER_TABLE} "
+    f"WHERE copied_percent IS NOT NULL AND measured_s >= UNIX_TIMESTAMP() - {PEER_ROW_SECONDS_MAX}"
+)
 _GALERA_STATES: Final = {"2": states.DONOR, "4": states.SYNCED}  # by wsrep_local_state; the others are joining
 _GROUP_STATES: Final = {"ONLINE": states.SYNCED, "RECOVERING": states.JOINING, "UNREACHABLE": states.UNREACHABLE}
 
@@ -87,6 +92,7 @@ class Observation(NamedTuple):
     disks: Mapping[str, DatabaseSpace | None] = {}
     bad_links: Mapping[str, Mapping[str, str]] = {}
     alone: Mapping[str, int] = {}
+    admits_old_gateways: bool = False  # although its writer would have their commits confirmed
 
 
 class ServerView(NamedTuple):
@@ -106,6 +112,8 @@ class ServerView(NamedTuple):
     is_vtgate: bool = False
     version: str = ""
     alone_since_s: int | None = None
+    copied: Mapping[str, int] = {}  # the percentage of each member that joins, as its supervisor has reported it
+    admits_old_gateways: bool = False
 
     @property
     def is_in_galera_majority(self) -> bool:
@@ -180,7 +188,8 @@ class DatabaseObserver:
             drop_connection(connection)
             raise
         self._kept[listed] = connection, opened_s
-        return view._replace(is_vtgate=connection.is_vitess)
+        admits = view.admits_old_gateways and connection.is_supervised
+        return view._replace(is_vtgate=connection.is_vitess, admits_old_gateways=admits)
 
 
 class ShardObservers:
@@ -224,7 +233,8 @@ def observation_of(views: Sequence[ServerView]) -> Observation:
     bad_links = {view.address: view.bad_links for view in views if view.bad_links and view.address not in excluded}
     alone = {view.address: view.alone_since_s for view in views if view.alone_since_s is not None}
     listed = tuple(map(_bounded, members[:DATABASE_MEMBERS_MAX]))
-    return Observation(replication, listed, replicas, disks, bad_links, alone if len(members) > 1 else {})
+    admits = any(view.admits_old_gateways and view.fence == view.address for view in views)
+    return Observation(replication, listed, replicas, disks, bad_links, alone if len(members) > 1 else {}, admits)
 
 
 def _galera_members(views: Sequence[ServerView]) -> list[DatabaseMember]:
@@ -242,6 +252,9 @@ def _galera_members(views: Sequence[ServerView]) -> list[DatabaseMember]:
         if voter not in members:
             name, detail = voter or f"arbitrator {number}", "it is in the cluster, but not in metadata_url"
             members[name] = DatabaseMember(name, states.UNKNOWN, votes=True, detail=detail)
+    for name, percent in (joiner for view in majority for joiner in view.copied.items()):
+        if name in members and members[name].state != states.SYNCED:
+            members[name] = replace(members[name], state=states.JOINING, detail=describe_copy(percent))
     for name, symptom, machine in _exclusions(views).values():
         member = members.get(name) or DatabaseMember(name, states.EXCLUDED)
         detail = describe_symptom(symptom)
@@ -325,7 +338,7 @@ def _read_view(cursor: Cursor, listed: str, replication: ReplicationKind) -> Ser
         cursor.execute("SET SESSION group_replication_consistency = 'EVENTUAL'")
     status = {as_text(name).lower(): as_text(value) for name, value in query(cursor, _STATUS)}
     if replication is ReplicationKind.GALERA:
-        fence = _optional(cursor, "SELECT slot, writer FROM writer_fence ORDER BY slot DESC LIMIT 1")
+        fence = _optional(cursor, LAST_ROW.format("writer_fence"))
         writer = as_text(fence[0][1]) if fence else ""
         hostname, name, version = map(as_text, query(cursor, _IDENTITY)[0])
         zone = "".join(as_text(row[0]) for row in _optional(cursor, _ZONE))
@@ -343,6 +356,8 @@ def _read_view(cursor: Cursor, listed: str, replication: ReplicationKind) -> Ser
             bad_links=bad_links,
             version=plain_version(version),
             alone_since_s=next((int(since_s) for (since_s,) in _optional(cursor, _ALONE)), None),
+            copied={as_text(peer): int(percent) for peer, percent in _optional(cursor, _COPIED)},
+            admits_old_gateways=any(not is_finalized(slot) for slot, _ in fence),
         )
     status = {name: value for name, value in status.items() if not name.startswith("wsrep_")}
     group = _read_group(cursor) if replication is ReplicationKind.GROUP else ()

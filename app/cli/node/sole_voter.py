@@ -20,6 +20,7 @@ from app.config.settings import resolve_settings
 from app.core.cluster import ClusterState
 from app.core.cluster.lone_survivor import with_only_voter
 from app.core.cluster.machines import RAFT_PORT, Machine, Roster
+from app.core.database_ballots import FORCED_GENERATIONS
 from app.core.database_members import Data, MemberLineage
 from app.core.errors import Corrupt, Missing, StoreError
 from app.operations.node.data_dir import DataDir
@@ -58,7 +59,9 @@ def _branch_database(root: Path) -> None:
     if data is not Data.INTACT:
         raise Corrupt(f"the database in {directory.data} is {data}")
     branch = os.urandom(8).hex()
-    directory.complete(MemberLineage(old.database_id, branch, old.generation + 1, old.branch, is_alone=True))
+    generation = old.generation + FORCED_GENERATIONS
+    directory.write_ballot(None)  # a single member needs none
+    directory.complete(MemberLineage(old.database_id, branch, generation, old.branch, is_alone=True))
 
 
 def _rewrite_log(root: Path, own: Machine, saved: Roster) -> Roster:

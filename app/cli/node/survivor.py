@@ -70,8 +70,9 @@ def _require_confirmation(plan: MachinePlan, confirmed: list[str]) -> None:
     if sorted({name for word in confirmed for name in word.lower().split(",") if name}) != names:
         raise CannotStart(
             f"nothing was changed. If possible, start {' and '.join(names)} instead, which loses nothing. Otherwise "
-            "make sure that they are not merely unreachable, and will never start again: two clusters would accept "
-            f"writes. Then run `zapfs node continue-alone --never-restart {' '.join(names)}`"
+            "make sure that they are not merely unreachable, and will never start again: together they restart their "
+            "database by themselves, and two clusters would accept writes. "
+            f"Then run `zapfs node continue-alone --never-restart {' '.join(names)}`"
         )
 
 

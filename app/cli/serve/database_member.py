@@ -32,6 +32,7 @@ from app.config.settings import Settings
 from app.core.cluster.database import ACCEPT_COMMAND
 from app.core.database_members import Data, Phase, Report, Reports, exclusions
 from app.core.errors import StoreError
+from app.core.placement.database_report import describe_copy
 from app.core.sick_members import Symptom, describe_link, describe_symptom
 from app.operations.database.member_supervisor import MemberSupervisor
 from app.operations.database.member_watch import MemberWatch
@@ -127,6 +128,7 @@ def _serve(settings: Settings, identity: TlsIdentity) -> int:
         peers = Peers(others, identity)
         report = Report(options.name, options.members, Phase.CHECKING)
         supervisor = MemberSupervisor(report, directory, MemberServer(options, local, identity), peers, write_log)
+        supervisor.read_ballot()
         for number in (signal.SIGTERM, signal.SIGINT):
             signal.signal(number, lambda *_: supervisor.stopping.set())
         if settings.database_probe_bind:
@@ -298,7 +300,7 @@ def _print_members(names: Sequence[str], reports: Reports, peers: Peers) -> None
             rows.append((name, "excluded", "-", _exclusion_detail(name, reports)))
         elif report := reports.get(name):
             links = (describe_link(peer, symptom) for peer, symptom in sorted(report.bad_links.items()))
-            detail = "; ".join(filter(None, (report.detail, *links, _other_installed(report))))
+            detail = "; ".join(filter(None, (report.detail, *_redundancy(report), *links, _other_installed(report))))
             rows.append((name, report.phase, str(report.position) if report.position >= 0 else "-", detail))
         else:
             rows.append((name, "unreachable", "-", peers.failures[name]))
@@ -306,6 +308,13 @@ def _print_members(names: Sequence[str], reports: Reports, peers: Peers) -> None
     versions = ["VERSION", *((reports[name].version if name in reports else "") or "-" for name in names)]
     for (name, state, position, detail), version in zip(rows, versions, strict=True):
         print_line(f"{name:{width}}  {state:13}  {position:>10}  {version:8}  {detail}".rstrip())
+
+
+def _redundancy(report: Report) -> Iterator[str]:
+    if report.copied_percent:
+        yield describe_copy(report.copied_percent)
+    if report.phase is Phase.SYNCED and report.acknowledges_alone and len(report.members) > 1:
+        yield "new writes are only on its disk"
 
 
 def _other_installed(report: Report) -> str:
@@ -386,7 +395,7 @@ def _require_reason_to_continue(names: Sequence[str], without: Sequence[str], re
     for name in names:
         report = reports.get(name)
         is_waiting = report is not None and report.phase is Phase.WAITING
-        is_unknown = report is None or (is_waiting and report.data in (Data.EMPTY, Data.DAMAGED))
+        is_unknown = report is None or (is_waiting and report.data not in (Data.INTACT, Data.SINGLE))
         if name in without and not is_unknown:
             raise CannotStart(f"{name} responds and may have the latest writes, so nothing was changed")
         if name not in without and (report is None or (is_waiting and report.data in blocking)):

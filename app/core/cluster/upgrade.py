@@ -11,7 +11,7 @@ from app.core.errors import CommandRefused
 
 ROLLBACK_RELEASE: Final = "0.6.0"
 ROLLBACK_DAYS: Final = 7
-WAITING_FEATURES: Final[tuple[str, ...]] = ()
+WAITING_FEATURES: Final[tuple[str, ...]] = ("the restart of a replicated database without one of its members",)
 """What the status names as unavailable until the finalization."""
 
 

@@ -39,6 +39,11 @@ class DatabaseMember:
     version: str = ""  # of a Galera member that has responded; since 0.6.0
 
 
+def describe_copy(percent: int) -> str:
+    """The progress of a member that joins."""
+    return f"it has received {percent} % of the database" if percent else "it is waiting for its copy to begin"
+
+
 @dataclass(frozen=True, slots=True)
 class BackupReport:
     """The status of database backups, as a gateway reports it.

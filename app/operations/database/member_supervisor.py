@@ -1,9 +1,10 @@
 """The supervisor of one member of the replicated database. It runs MariaDB, and carries out the decisions of
-app/core/database_members.py.
+app/core/database_members.py and database_majority.py.
 
 Manual: docs/reference/database.md.
 """
 
+import math
 import os
 import threading
 import time
@@ -19,7 +20,14 @@ from app.adapters.galera.peers import Peers
 from app.adapters.galera.server import NO_HISTORY, GaleraPosition, MemberServer
 from app.adapters.galera.system_tables import upgrade_system_tables
 from app.core.callbacks import always_false, empty_dict
-from app.core.database_confirmation import acknowledges_alone
+from app.core.database_ballots import Ballot
+from app.core.database_confirmation import (
+    UNCONFIRMED_SECONDS,
+    acknowledges_alone,
+    ballot_after_flush,
+    is_unconfirmed,
+)
+from app.core.database_majority import is_spare, next_step, situation
 from app.core.database_members import (
     ANY_DONOR,
     DISK_HANG_SECONDS,
@@ -31,14 +39,14 @@ from app.core.database_members import (
     Report,
     Reports,
     choose_donors,
-    decide,
     exclusions,
     must_leave,
     stop_reason,
 )
 from app.core.errors import Corrupt, StoreError, Unavailable
 from app.core.health.database_space import MEMBER_BALLAST_BYTES, DatabaseSpace
-from app.operations.node.data_dir import DataDir, free_space_for_start
+from app.operations.database.member_copies import SetAsideCopies
+from app.operations.node.data_dir import CannotStart, DataDir, free_space_for_start, mark_finalized
 from app.runtime.ballast import holding_ballast
 from app.runtime.telemetry.tolerated import warn_on_error
 
@@ -55,6 +63,7 @@ STOP_SECONDS: Final = 14 * 60.0  # flushing a large buffer pool takes minutes; t
 _UNSYNCED_STOP_SECONDS: Final = 10.0
 _SLOW_DISK_SECONDS: Final = 2.0
 _FULL_COPY_AFTER: Final = 2  # failed starts, before a member stops trying an incremental transfer
+_NO_VOTE: Final = "until all members have been synced, this one takes part only in a restart of all"
 
 
 class MemberSupervisor:
@@ -77,12 +86,14 @@ class MemberSupervisor:
         self._report = report
         self._reported_at = time.monotonic()
         self._directory = directory
+        self._copies = SetAsideCopies(directory, log)
         self._server = server
         self._peers = peers
         self._log = log
         self._order: tuple[Sequence[str], float] = (), 0.0
         self._position = GaleraPosition()
         self._cluster_size = 0
+        self._confirmable_at = 0.0  # when its commits could last be acknowledged
         self._is_alone = False  # as the gateways see it; the report follows together with the next position
         self._failed_starts = 0
         self._upgrade_failure = ""
@@ -101,6 +112,13 @@ class MemberSupervisor:
         if report.is_operational and time.monotonic() - self._reported_at > _STALE_SECONDS:
             return replace(report, phase=Phase.DETACHED, detail="the supervisor is blocked", is_operational=False)
         return report
+
+    def read_ballot(self) -> None:
+        """Before the first report, which must not deny a promise. Raises OSError."""
+        try:
+            self._report = replace(self._report, ballot=self._directory.read_ballot())
+        except Corrupt as error:
+            self._log("error", "database ballot lost", f"{error}; {_NO_VOTE}")
 
     def run(self) -> None:
         """Run the server, and start it again whenever that is safe, until `stopping` is set."""
@@ -145,6 +163,7 @@ class MemberSupervisor:
 
     def _check_data(self) -> None:
         free_space_for_start(DataDir(self._directory.root))
+        self._copies.release_space()
         self._measure_disk()
         self._publish(Phase.CHECKING, "reading the position", version=programs.installed_version())
         data, lineage = self._directory.examine()
@@ -163,22 +182,34 @@ class MemberSupervisor:
         if detail:
             self._log("error", "database member damaged", detail)
         position, token = self._position.number, os.urandom(8).hex()
+        if data is Data.INTACT and (ballot := self._report.ballot):
+            is_described = self._directory.is_joining() or ballot.describes(lineage.branch, position)
+            if position < 0 or ballot.database_id != lineage.database_id or not is_described:
+                self._log("warning", "database ballot lost", f"it belongs to other data; {_NO_VOTE}")
+                self._store_ballot(None)
         self._publish(Phase.WAITING, f"the data is {data}", data=data, lineage=lineage, position=position, token=token)
 
     def _wait_for_decision(self) -> MemberDecision | None:
         """None if the data must be checked again, because an operator may have changed it, or MariaDB."""
         earlier: Reports = {}
         began, files = time.monotonic(), self._directory.examine()
+        seen: set[str] = set()
+        seen_at = began
         while not self.stopping.is_set():
             self._measure_disk()
             latest = self._collect()
             if self._directory.examine() != files or programs.installed_version() != self._report.version:
                 return None
-            decision = decide(self._report, earlier, latest, self._without())
-            if decision.action is not Action.WAIT:
+            if situation(latest) != seen:
+                seen, seen_at = situation(latest), time.monotonic()
+            decision = next_step(self._report, earlier, latest, self._without(), time.monotonic() - seen_at)
+            if decision.action is Action.PROMISE:
+                self._store_ballot(decision.ballot)
+            elif decision.action not in (Action.WAIT, Action.QUEUE):
                 return decision
             failures = "".join(f" ({name}: {why})" for name, why in self._peers.failures.items())
-            self._publish(Phase.WAITING, decision.reason + failures)
+            copied_percent = 0 if decision.action is Action.QUEUE else None
+            self._publish(Phase.WAITING, decision.reason + failures, copied_percent=copied_percent)
             if self._report.data is Data.DAMAGED and time.monotonic() - began > _RECHECK_SECONDS:
                 return None
             earlier = latest
@@ -196,19 +227,31 @@ class MemberSupervisor:
         phase = Phase.BOOTSTRAPPING if is_bootstrap else Phase.JOINING
         self._publish(phase, detail, lineage=lineage, acknowledges_alone=is_bootstrap)
         if is_bootstrap:
+            self._store_ballot(decision.ballot)
             self._prepare_bootstrap(before, lineage)
         else:
             self._prepare_join(before, decision)
+            self._copies.make_room(_database_bytes(self._collect()))
         self._follow_requirement()
         self._server.configure(lineage, ANY_DONOR if is_bootstrap else choose_donors(before, self._collect()))
         self._server.start(self._position, bootstrap=is_bootstrap)
         return lineage
 
+    def _store_ballot(self, ballot: Ballot | None) -> None:
+        """Release 0.6.0 would keep no promise, so it must not run this member again. Raises OSError."""
+        if ballot is not None:
+            try:
+                mark_finalized(self._directory.root)
+            except (CannotStart, ValueError) as error:
+                raise OSError(f"{self._directory.root} cannot be marked as finalized: {error}") from error
+        self._directory.write_ballot(ballot)
+        self._report = replace(self._report, ballot=ballot)
+
     def _prepare_bootstrap(self, before: Report, lineage: MemberLineage) -> None:
         directory = self._directory
         if before.data in (Data.EMPTY, Data.INCOMPLETE):
             if before.data is Data.INCOMPLETE:  # every complete copy is lost, so an operator may want even this one
-                self._set_aside("no member has a complete copy")
+                self._copies.add("no member has a complete copy", is_spare=False)
             directory.begin_copy()
             programs.install_database(directory.data, "--innodb-log-file-size=16M")
         if self._failed_starts > 1:
@@ -220,12 +263,14 @@ class MemberSupervisor:
         directory.complete(lineage)
 
     def _prepare_join(self, before: Report, decision: MemberDecision) -> None:
+        if before.ballot:  # the floor before the data is moved, and the new branch only afterwards
+            self._store_ballot(replace(before.ballot, floor=before.rank))
         if decision.action is Action.SET_ASIDE:
-            self._set_aside(decision.reason)
+            self._copies.add(decision.reason, is_spare=is_spare(before.lineage, decision))
         elif before.data is Data.INCOMPLETE:
             self._directory.discard_transfer()
-            if self._directory.has_files():  # probably part of a copy, but an operator may have put them there
-                self._set_aside("the directory has files from an interrupted copy")
+            if self._directory.has_files():
+                self._copies.add("the directory has files from an interrupted copy", is_spare=True)
         if (
             before.data is not Data.INTACT
             or decision.action is Action.SET_ASIDE
@@ -234,16 +279,13 @@ class MemberSupervisor:
             self._position = GaleraPosition()
             self._directory.forget_history()
         self._directory.begin_copy()
-
-    def _set_aside(self, reason: str) -> None:
-        target = self._directory.set_aside(time.strftime("%Y%m%dT%H%M%SZ", time.gmtime()))
-        self._log("warning", "database set aside", f"{reason}; the files are in {target}, delete them when not needed")
+        self._store_ballot(decision.ballot)
 
     def _supervise(self, lineage: MemberLineage, disk: DiskProbe) -> None:
         """Follow the server until it exits or must stop."""
-        is_admitted, situation, since = False, None, time.monotonic()
+        is_admitted, state, since = False, None, time.monotonic()
         latest: Reports = {}
-        collect_at = since
+        collect_at = self._confirmable_at = since
         while (code := self._server.exit_code()) is None:
             if is_admitted and disk.blocked_seconds() >= DISK_HANG_SECONDS:
                 self._publish(Phase.DETACHED, f"the disk of {self._directory.data} does not complete writes", "error")
@@ -262,9 +304,10 @@ class MemberSupervisor:
                 lineage = lineage._replace(is_alone=False)
                 self._directory.complete(lineage)
             now = self._report.phase, any(report.phase is Phase.SYNCED for report in others)
-            if now != situation or disk.blocked_seconds() >= _SLOW_DISK_SECONDS:  # no restart cures a stalled disk
-                situation, since = now, time.monotonic()
+            if now != state or disk.blocked_seconds() >= _SLOW_DISK_SECONDS:  # no restart cures a stalled disk
+                state, since = now, time.monotonic()
             reason = stop_reason(self._report, time.monotonic() - since, latest, self._without())
+            reason = reason or self._follow_ballot({**latest, **self.probed()})
             is_synced = self._report.phase is Phase.SYNCED
             if reason or self.stopping.wait(_SYNCED_POLL_SECONDS if is_synced else _POLL_SECONDS):
                 self._publish(Phase.CHECKING, f"stopping: {reason or 'requested'}", "warning" if reason else "info")
@@ -284,7 +327,10 @@ class MemberSupervisor:
             self._cluster_size = status.cluster_size
             self._server.publish_space(disk)
             self._follow_requirement()
-            own: dict[str, Any] = {"is_writer": self._server.is_writer(), "acknowledges_alone": self._is_alone}
+            own: dict[str, Any] = {"acknowledges_alone": self._is_alone, "table_bytes": self._directory.table_bytes()}
+            own["is_writer"], own["is_finalized"] = self._server.fence()
+            with warn_on_error("spare copies not deleted", OSError):
+                self._copies.release_space()
             if not is_admitted:
                 self._directory.complete(lineage)
                 self._upgrade_failure = self._upgrade_system_tables()
@@ -301,6 +347,9 @@ class MemberSupervisor:
         elif is_admitted or status is not None:
             detail = "it is not part of a majority" if status else "mariadbd does not respond"
             self._publish(Phase.DETACHED, detail, "warning", is_operational=is_admitted and status is not None)
+        if self._report.phase is Phase.JOINING and not is_admitted:
+            percent = min(100 * self._directory.received_bytes() // (_database_bytes(latest) or math.inf), 100)
+            self._report = replace(self._report, copied_percent=max(int(percent), self._report.copied_percent or 0))
         return is_admitted
 
     def _follow_confirmers(self, latest: Reports) -> None:
@@ -312,6 +361,18 @@ class MemberSupervisor:
         with warn_on_error("the need for confirmations is not published", Unavailable):
             self._server.set_alone(is_alone=is_alone)
             self._is_alone = is_alone
+
+    def _follow_ballot(self, latest: Reports) -> str:
+        """Returns why the member must stop, if it must."""
+        own = self._report
+        if own.phase is Phase.SYNCED and (ballot := ballot_after_flush(own, self._cluster_size, latest)) != own.ballot:
+            with warn_on_error("the ballot is not updated", Unavailable, OSError):
+                self._server.flush_received()
+                self._store_ballot(ballot)
+        if not is_unconfirmed(self._report, self._cluster_size, latest):
+            self._confirmable_at = time.monotonic()
+        is_overdue = time.monotonic() - self._confirmable_at >= UNCONFIRMED_SECONDS
+        return "no other member can confirm its writes; any two members restart the database" if is_overdue else ""
 
     def _follow_requirement(self) -> None:
         with warn_on_error("the requirement of client certificates is not applied", Unavailable, OSError):
@@ -352,7 +413,12 @@ class MemberSupervisor:
     def _publish(self, phase: Phase, detail: str, level: str = "info", **changes: Any) -> None:
         if (phase, detail) != (self._report.phase, self._report.detail):
             self._log(level, f"database member {phase}", detail)
-        changes.setdefault("is_operational", False)
+        changes = {"is_operational": False, "copied_percent": None, **changes}
         changes["installed_version"] = programs.installed_version() or self._report.installed_version
         self._report = replace(self._report, phase=phase, detail=detail, **changes)
         self._reported_at = time.monotonic()
+
+
+def _database_bytes(latest: Reports) -> int:
+    """Of a full copy; 0 if that is unknown."""
+    return max((report.table_bytes for report in latest.values() if report.phase is Phase.SYNCED), default=0)

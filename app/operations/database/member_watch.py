@@ -281,11 +281,11 @@ class MemberWatch:
         shared |= {probe.local_address for probe in self._probes.values()}
         rows = []
         bad_links = self._bad_links()
+        copied = {name: report.copied_percent for name, report in self.recent_reports().items()}
         for name, probe in self._probes.items():
             machine = probe.address if name in sick and probe.address not in shared else ""
-            rows.append(
-                PeerRow(name, self._links[name].is_poor, excluded.get(name, ""), machine, bad_links.get(name, ""))
-            )
+            symptoms = excluded.get(name, ""), machine, bad_links.get(name, "")
+            rows.append(PeerRow(name, self._links[name].is_poor, *symptoms, copied.get(name)))
         if rows != self._published[0] or time.monotonic() - self._published[1] >= _PUBLISH_SECONDS:
             self._evictor.publish(rows)
             self._published = rows, time.monotonic()

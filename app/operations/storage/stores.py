@@ -16,6 +16,7 @@ from app.adapters.storage.device_files import DeviceFiles
 from app.adapters.storage.recovery import read_marker
 from app.adapters.storage.store import SegmentStore
 from app.core.health.database_space import sqlite_floor
+from app.core.limits import SQL_RESPONSE_SECONDS_MAX
 from app.core.placement.cluster_map import ZSTD
 from app.operations.node.data_dir import DataDir
 from app.operations.options import StorageOptions
@@ -115,6 +116,14 @@ def shard_cursor(address: MysqlAddress) -> AbstractContextManager[Any]:
     from app.adapters.metadata import mysql  # see shard_addresses
 
     return mysql.cursor(address)
+
+
+def shut_out_old_gateways(settings: StorageOptions) -> None:
+    """Of ZapFS's own replicated database, for good. Raises StoreError."""
+    from app.adapters.metadata import mysql, mysql_fence  # see shard_addresses
+
+    with mysql.cursor(database_address(settings), SQL_RESPONSE_SECONDS_MAX) as cursor:
+        mysql_fence.shut_out_old_gateways(cursor)
 
 
 def open_metadata(settings: StorageOptions, *, sharing_workers: int = 0) -> SqlStore:

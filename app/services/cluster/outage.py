@@ -10,6 +10,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from app.core.cluster.machines import Machine, Roster
+from app.core.database_majority import restarts_by_itself
 from app.core.database_members import CONTINUE_COMMAND, Data, Phase, Report, Reports
 from app.core.health import codes
 from app.core.health.conditions import Condition
@@ -133,7 +134,7 @@ class ProbedMachines:
         emptied = [machine for machine, report in reports.items() if report and _has_lost_data(report)]
         if not holders:
             return f"start {_machines(absent)}; no other member has reported a copy of the database" if absent else ""
-        if not (absent or emptied):
+        if not (absent or emptied) or restarts_by_itself(self.members):
             return ""
         if step := self._survivor_step():
             return step

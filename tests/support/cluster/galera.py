@@ -13,6 +13,7 @@ import pymysql
 
 from app.adapters.galera.peers import Peers
 from app.adapters.metadata import mysql
+from app.adapters.metadata.mysql_fence import shut_out_old_gateways
 from app.adapters.node_tls import create_identity
 from app.cli.serve.local_cluster import free_ports
 from app.core.database_members import Phase
@@ -98,6 +99,21 @@ class Galera:
             describe=self.logs,
             interval_s=0.3,
         )
+
+    def finalize(self) -> None:
+        """As the gateways do after an upgrade. Returns when any member may be absent at a restart."""
+        with mysql.cursor(mysql.parse_mysql_url(self.url)) as cursor:
+            shut_out_old_gateways(cursor)
+        self.wait_settled()
+
+    def wait_settled(self) -> None:
+        """Until all that were started are synced, and have no pledges."""
+
+        def is_settled() -> bool:
+            ballots = [one.ballot for one in self.reports().values() if one.phase is Phase.SYNCED and one.ballot]
+            return sum(bool(one.members and not one.pledges) for one in ballots) == len(self.processes)
+
+        wait_until(is_settled, SECONDS_MAX, describe=self.logs, interval_s=0.3)
 
     def command(self, number: int, *words: str) -> "subprocess.CompletedProcess[str]":
         """Run `zapfs database WORDS` with a member's settings."""

@@ -28,7 +28,8 @@ A, B, C = (Report(name, MEMBERS, Phase.SYNCED, Data.INTACT, LINEAGE, is_operatio
     ],
 )
 def test_new_connections_are_opened_only_if_a_member_is_not_known_to_be_synced(probed, members, collections):
-    server = Mock(**{"exit_code.side_effect": [None, 0], "status.return_value": ServerStatus(True, True, 1)})
+    server = Mock(**{"exit_code.side_effect": [None, 0], "status.return_value": ServerStatus(True, True, 1, 3)})
+    server.fence.return_value = False, False
     peers = Mock(**{"collect.return_value": {report.name: report for report in probed}})
     supervisor = MemberSupervisor(A, Mock(), server, peers, Mock())
     supervisor.stopping = Mock(**{"wait.return_value": False})

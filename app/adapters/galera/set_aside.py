@@ -1,0 +1,63 @@
+"""The former data of a member, in `set-aside/` of its supervisor's directory.
+
+A *spare* copy has no acknowledged write that the running cluster lacks. It protects only against a fault beyond the
+documented ones, so ZapFS keeps the newest while there is room. Only an operator deletes any other copy.
+"""
+
+import errno
+import shutil
+from collections.abc import Iterable
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from app.core.health.database_space import member_space
+
+FOLDER: Final = "set-aside"
+SPARE_SUFFIX: Final = "-spare"
+
+
+def size_of(files: Iterable[Path]) -> int:
+    """In bytes. The files may be moved or deleted meanwhile."""
+    total = 0
+    for file in files:
+        with suppress(FileNotFoundError):
+            total += file.lstat().st_size
+    return total
+
+
+def has_room(directory: Path, size: int) -> bool:
+    """Whether its disk has ample space left after `size` more bytes."""
+    disk = shutil.disk_usage(directory)
+    return member_space(disk.free - size, disk.total).is_ample
+
+
+def delete_spares(root: Path) -> list[Path]:
+    """Returns their paths. Raises OSError."""
+    spares = sorted((root / FOLDER).glob(f"*{SPARE_SUFFIX}"))
+    for spare in spares:
+        shutil.rmtree(spare)
+    return spares
+
+
+def rename_or_copy(source: Path, target: Path) -> bool:
+    """False if it was copied to another file system. The source must then stay until the copy is durable."""
+    try:
+        source.rename(target)
+    except OSError as error:
+        if error.errno != errno.EXDEV:
+            raise
+        if _is_directory(source):
+            shutil.copytree(source, target, symlinks=True)
+        else:
+            shutil.copy2(source, target, follow_symlinks=False)
+        return False
+    return True
+
+
+def delete(path: Path) -> None:
+    shutil.rmtree(path) if _is_directory(path) else path.unlink()
+
+
+def _is_directory(path: Path) -> bool:
+    return path.is_dir() and not path.is_symlink()
