@@ -243,6 +243,13 @@ class MetadataStore(SnapshotStore, Protocol):
     def by_shard(self) -> Mapping[Shard, "MetadataStore"]:
         """For each shard, a store whose sweeps, scans of buckets and leases use only that shard. Notes stay shared."""
 
+    def begin_reads(self, *, caller_commits: bool = False) -> Callable[[], None]:
+        """Call it before reads on which something irreversible will rest, and call its result after them.
+
+        That returns once no restart of the replicated database can undo what they saw, and otherwise raises
+        Unavailable. It costs a commit there, and nothing on other databases. `caller_commits`: the caller makes a
+        change after the reads and before that call, which saves the commit."""
+
     # --- buckets
     def bucket_place(self, bucket: Bucket, source_id: BucketId = b"") -> Bucket:
         """A new bucket with its id moved to the partition in which it must be created. `source_id`: a bucket whose

@@ -245,9 +245,11 @@ class EventDelivery:
             now_ms = self._sources.now_ms()
             if is_pending(self._left_ms + _LEFT_MS, now_ms, _LEFT_MS):
                 break
+            confirm_reads = self._store.begin_reads(caller_commits=True)  # the lease
             due = self._due.of(EVENT_QUEUE, now_ms, limits.DELIVERY_PAGE)
             if not due or not lease.take():
                 break
+            confirm_reads()
             delivered += self._deliver(due, now_ms)
             if self._met_unknown and now_ms >= self._left_ms + _UNKNOWN_TARGET_MS:
                 lease.release()

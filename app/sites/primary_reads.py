@@ -75,6 +75,7 @@ class PrimaryReads:
         """Remove the confirmed changes, and read the next page of a pass."""
         if confirmed:
             self._store.tasks_done(QUEUE_PREFIX + confirmed_queue, confirmed)
+        confirm_reads = self._store.begin_reads(caller_commits=True)
         cursor = PassCursor(*position)
         if not cursor.queue:
             cursor = self._begin_pass()
@@ -96,6 +97,7 @@ class PrimaryReads:
         # After the reads: this commit makes them durable, and a backup without them has an older turn.
         turn = stored_turn if stored_turn == known_turn + 1 else stored_turn + 1
         self._store.note_put(_TURN_NOTE, f"{state.site.term} {turn}".encode())
+        confirm_reads()
         return ChangesPage(
             turn=turn,
             has_gap=stored_turn > known_turn + 1,
@@ -156,10 +158,12 @@ class PrimaryReads:
 
     def _versions(self, bucket_id: BucketId, key: bytes, seq: int | None) -> tuple[Row | None, list[Row]]:
         """The settings, and the fingerprints of the next versions."""
+        confirm_reads = self._store.begin_reads()
         self._require_marked(bucket_id)
         page = self._store.versions_scan(bucket_id, key, seq, None, VERSIONS_PAGE)
         take_turn(len(page))
         settings = self._settings(bucket_id, with_named=not key)
+        confirm_reads()
         return settings, [(version.key, version.seq, messages.fingerprint(version)) for version in page]
 
     def _require_marked(self, bucket_id: BucketId) -> None:

@@ -50,7 +50,7 @@ class MysqlSnapshot:
     """
 
     def __init__(self, cursor: Cursor) -> None:
-        self._cursor = cursor
+        self.cursor = cursor
         self._is_finished = False
         with _within_deadline():
             # The server waits for the reader while that writes a part to the destination.
@@ -70,10 +70,10 @@ class MysqlSnapshot:
         """The id and the position as of the snapshot. Raises WrongDatabase during a restore."""
         with _within_deadline():
             statement = "SELECT name, document FROM note WHERE name IN (%s, %s)"
-            notes = dict(query(self._cursor, statement, (ID_NOTE, RESTORING_NOTE)))
+            notes = dict(query(self.cursor, statement, (ID_NOTE, RESTORING_NOTE)))
             slots: dict[int, int] = {}
             if "write_position" in self.tables:  # 0.2.0 has none
-                slots = dict(query(self._cursor, "SELECT slot, changes FROM write_position"))
+                slots = dict(query(self.cursor, "SELECT slot, changes FROM write_position"))
         if RESTORING_NOTE in notes:
             raise WrongDatabase(RESTORING)
         missed = slots.pop(MISSED_SLOT, 0)
@@ -91,12 +91,12 @@ class MysqlSnapshot:
         indexed = self.rows(f"SHOW KEYS FROM `{table}`")
         key = [as_text(row[4]) for row in indexed if as_text(row[2]) == "PRIMARY"]
         self.rows(f"SELECT * FROM `{table}` LIMIT 0")
-        return key, [column[0] for column in self._cursor.description if column[0] not in key]
+        return key, [column[0] for column in self.cursor.description if column[0] not in key]
 
     def rows(self, statement: str, values: Sequence[Any] | None = None) -> list[tuple[Any, ...]]:
         """The whole result of a query."""
         with _within_deadline():
-            return query(self._cursor, statement, values)
+            return query(self.cursor, statement, values)
 
     def release_tables(self) -> None:
         """Let schema migrations proceed on the tables that were read. Fails if the server has ended the transaction."""
@@ -112,12 +112,12 @@ class MysqlSnapshot:
         self.release_tables()
         self._is_finished = True
         with _within_deadline():
-            self._cursor.execute("COMMIT")
+            self.cursor.execute("COMMIT")
             if self._finished_schema() != self.schema:  # an added column is not part of the snapshot
                 raise Unavailable("a schema migration ran during the backup; back up again")
 
     def _stream(self, statement: str) -> SSCursor:
-        stream = _RowStream(self._cursor.connection)
+        stream = _RowStream(self.cursor.connection)
         with _within_deadline():
             stream.execute(statement)
         return stream
@@ -133,7 +133,7 @@ class MysqlSnapshot:
         self.release_tables()
 
     def _finished_schema(self) -> int:
-        rows = [(number, finished) for number, _, _, finished in mysql_history(self._cursor)]
+        rows = [(number, finished) for number, _, _, finished in mysql_history(self.cursor)]
         if not rows or not all(finished for _, finished in rows):
             raise Unavailable("a schema migration is not finished; run `zapfs migrate`, then back up again")
         return int(max(number for number, _ in rows))

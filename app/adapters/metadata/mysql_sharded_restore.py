@@ -104,6 +104,7 @@ class ShardedRestore:
         for shard in reversed(list(self._restores)):
             with naming_shard(shard):
                 self._restores[shard].finish(pause if shard == self._first else None)
+                mysql.confirm(self._restores[shard].cursor, self._address.of_shard(shard))
 
     def _claim(self, shards: Sequence[Shard]) -> None:
         unconfirmed: list[Shard] = []

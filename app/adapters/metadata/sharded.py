@@ -32,6 +32,7 @@ from app.adapters.metadata import (
     uploads,
     version_reads,
 )
+from app.adapters.metadata.confirmed_reads import ConfirmedReads
 from app.adapters.metadata.database import SEQ_MAX, BucketResolver, Database, Partitions, ShardResults, SqlSession
 from app.adapters.metadata.store import SqlStore
 from app.adapters.metadata.task_partitions import QueueKind, is_distributed, queue_kind, task_partition
@@ -79,6 +80,7 @@ class ShardedStore(SqlStore):
         self._databases = {0: self._database}
         self._scope = range(PARTITIONS)
         self._named: dict[str, int] = {}
+        self._confirmed_reads = ConfirmedReads(self._database)  # not verified, so that it advances no position
 
     def verify_against(
         self,
@@ -98,6 +100,10 @@ class ShardedStore(SqlStore):
         if len(listed) == 1:
             return {listed[0]: self}
         return {shard: self.limited_to(shard.partitions) for shard in listed}
+
+    def begin_reads(self, *, caller_commits: bool = False) -> Callable[[], None]:
+        """The replicated database has one shard."""
+        return self._confirmed_reads.begin(caller_commits) if self._is_whole() else super().begin_reads()
 
     def limited_to(self, scope: range) -> Self:
         """A store that asks only the shards with these partitions."""

@@ -37,7 +37,7 @@ from app.adapters.metadata.search import SqlScans
 from app.adapters.metadata.sites import SqlSites
 from app.adapters.metadata.sqlite import SqliteDatabase
 from app.adapters.metadata.verified import VerifiedDatabase
-from app.core.callbacks import always_false
+from app.core.callbacks import always_false, do_nothing
 from app.core.cluster import ClusterState
 from app.core.cluster.database import DatabaseMark
 from app.core.errors import Conflict, S3Error, StoreError
@@ -120,6 +120,9 @@ class SqlStore:
 
     def by_shard(self) -> dict[Shard, Self]:
         return {UNSHARDED: self}
+
+    def begin_reads(self, *, caller_commits: bool = False) -> Callable[[], None]:
+        return do_nothing
 
     def scans(self) -> SqlScans:
         return SqlScans(self._of)

@@ -201,9 +201,10 @@ class DatabaseSnapshot:
             raise Unavailable(_CHANGED)
 
     def finish(self) -> None:
-        """End the transactions. Raises Unavailable if the rows may be incomplete."""
+        """End the transactions. Raises Unavailable if the rows may be incomplete, or are not confirmed."""
         for reader in self.readers:
             reader.call(reader.snapshot.finish)
+            reader.call(mysql.confirm, reader.snapshot.cursor, self._address.of_shard(reader.shard))
         self.require_same_shards()
 
     def _side_by_side(self, layout: TableLayout) -> Iterator[tuple[Shard, Sequence[Row]]]:

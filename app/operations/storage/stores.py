@@ -57,6 +57,8 @@ def migrate_database(settings: StorageOptions) -> int:
     """Update the schema of the database; returns the number of its last migration. Raises as migrate_metadata."""
     if not settings.metadata_url:
         return migrate_sqlite(DataDir(settings.data_dir).database)
+    from app.adapters.metadata import mysql  # see shard_addresses
+
     first, *others = shard_addresses(settings)
     if others:
         with shard_cursor(first) as cursor:
@@ -65,7 +67,9 @@ def migrate_database(settings: StorageOptions) -> int:
         with shard_cursor(address) as cursor:
             run.migrate_mysql(cursor)
     with shard_cursor(first) as cursor:
-        return run.migrate_mysql(cursor)
+        number = run.migrate_mysql(cursor)
+        mysql.confirm(cursor, first)
+    return number
 
 
 def database_address(settings: StorageOptions) -> MysqlAddress:

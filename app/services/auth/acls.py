@@ -8,7 +8,7 @@ https://docs.aws.amazon.com/AmazonS3/latest/userguide/about-object-ownership.htm
 
 from collections.abc import Callable, Mapping
 from dataclasses import replace
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeVar
 
 from app.core.errors import Missing, S3Error
 from app.core.model import Attributes, Bucket, Version
@@ -42,6 +42,8 @@ from app.services.auth.authorization import (
 from app.services.auth.principals import PrincipalTranslator
 from app.services.context import ObjectRef, RequestContext
 from app.services.events import event_tasks
+
+T = TypeVar("T")
 
 _BUCKET_OWNER_FULL_CONTROL: Final = "bucket-owner-full-control"
 _PRIVATE: Final = "private"
@@ -164,13 +166,19 @@ def amend_bucket(store: MetadataStore, bucket: Bucket, change: Callable[[Bucket]
         raise S3Error("NoSuchBucket", fields={"BucketName": bucket.name}) from None
 
 
-def flush_visible_changes(store: MetadataStore, bucket: Bucket) -> None:
-    """Commit an empty change, which makes all earlier commits durable. Raises NoSuchBucket.
+def find_durable(store: MetadataStore, bucket: Bucket, find: Callable[[], T]) -> T:
+    """What `find` returns once that is durable: the result of a request's first attempt, or None. Raises NoSuchBucket.
 
-    InnoDB shows a commit before it is durable. A retried request that finds the result of its first attempt must call
-    this before it succeeds, and then look again, because the database may have crashed in between.
+    InnoDB shows a commit before it is durable. An empty change makes all earlier commits durable. `find` is then
+    repeated, because the database may have crashed in between.
     """
+    if (found := find()) is None:
+        return found
     amend_bucket(store, bucket, lambda current: current)
+    confirm_reads = store.begin_reads()
+    found = find()
+    confirm_reads()
+    return found
 
 
 class BucketConfigEditor:

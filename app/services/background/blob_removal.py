@@ -54,13 +54,14 @@ class BlobRemover:
         if self._queues:
             self._work_off(self._queues, result)
         has_advanced = False
+        confirm_reads = self._store.begin_reads()
         for _ in range(steps_max):
             if not self._may_delete():
                 return result
             due = [blob for blob in self._store.blobs_due(due_ms, size + len(skipped)) if blob not in skipped][:size]
             if not due:
                 return result
-            kept = self._remove(due, result)
+            kept = self._remove(due, confirm_reads, result)
             if len(kept) < len(due):  # a disk that ran out of time gets the rest again
                 has_advanced = True
             else:
@@ -77,10 +78,11 @@ class BlobRemover:
         except StoreError as error:
             result.failure = error
 
-    def _remove(self, due: list[BlobId], result: Removal) -> list[BlobId]:
+    def _remove(self, due: list[BlobId], confirm_reads: Callable[[], None], result: Removal) -> list[BlobId]:
         """Returns the blobs that are still due."""
         try:
             unheld = self._holds.unheld(due)
+            confirm_reads()
             deleted, deferred = self._delete(unheld)
         except StoreError as error:
             result.failure = error

@@ -86,18 +86,19 @@ class KeyDestroyer:
                 bytes.fromhex(name),
                 place if isinstance(place, int) else bytes.fromhex(place),
             )
+        confirm_reads = self._store.begin_reads()
         for _ in range(_SCAN_PAGES):
             page = self._store.holders_walk(after, limits.SWEEP_ROWS)
             if not page:
-                self._store.note_put(note, _UNUSED)
-                return True
+                break
             take_turn(len(page))
             if any(needs_key(self._store, holder, key.arn) for holder in page):
                 self._cluster.submit(SuspendKmsKeyDestruction(self._new_id().hex(), key.key_id, key.deletion_ms))
                 return False
             after = page[-1].cursor
-        self._store.note_put(note, json.dumps(after, default=bytes.hex).encode())
-        return False
+        confirm_reads()
+        self._store.note_put(note, json.dumps(after, default=bytes.hex).encode() if page else _UNUSED)
+        return not page
 
     def _reached_ms(self, note: str, key: KmsKey, date: TrustedDate) -> int:
         """The date that has certainly been reached. The first call for a deletion starts the measurement."""

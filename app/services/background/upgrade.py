@@ -99,7 +99,9 @@ class Upgrade:
         if self.is_finalized:
             text = f"The upgrade is finalized, so only a restore leads back to release {ROLLBACK_RELEASE}."
             raise CommandRefused("InvalidInput", text)
+        confirm_reads = self._store.begin_reads()
         if has_note(self._store, _HOLD_NOTE):
+            confirm_reads()
             return
         self._store.note_put(_HOLD_NOTE, b"held")
         due_ms = self._due_ms(may_begin=False)

@@ -623,11 +623,13 @@ class ReadThroughStore:
     ) -> Version | None:
         known = self._moving.get(bucket_id)
         if known is not None:
+            confirm_reads = self._store.begin_reads()
             try:
                 version = self.version(bucket_id, key, place)
             except Missing:
                 if check is not None:
                     check(None)
+                confirm_reads()
                 return None
             if check is not None:
                 check(version)  # a rejected deletion must leave no note

@@ -213,6 +213,7 @@ class MigrationJob:
                 raise MigrationStopped
 
         is_forced, unfinished = migration.state == "finishing" and migration.forced, ""
+        confirm_reads = self._store.begin_reads()
         if not found[1].closed and migration.needs_source:
             try:
                 unfinished = self._copy(migration, self._place(*found), progress, requests, save)
@@ -227,6 +228,7 @@ class MigrationJob:
             for key, _, reason in progress.failures[:_EXAMPLES_MAX] if migration.remote == VOLUME_REMOTE else ():
                 self._log(migration.name, name, SourceFault(f"{key}: {reason}"))  # no operator has started it, or waits
         elif migration.state in _ENDS:
+            confirm_reads()  # the copies that the comparison found
             progress.problem = unfinished and f"{FORCED}, although {unfinished}"
             save()
             self._close(*found)

@@ -111,10 +111,13 @@ class Replicas:
 
     def _has(self, bucket: Bucket, target: ObjectRef, facts: ReplicaFacts) -> bool:
         """Whether the version is here. A key may have another null version."""
+        confirm_reads = self._store.begin_reads()
         try:
-            return self._store.version(bucket.bucket_id, target.key, facts.place).seq == facts.place.seq
+            is_here = self._store.version(bucket.bucket_id, target.key, facts.place).seq == facts.place.seq
         except Missing:
             return False
+        confirm_reads()  # the sender will not send it again
+        return is_here
 
     def change(self, call: RequestContext, target: ObjectRef, tags: Mapping[str, str], facts: ReplicaFacts) -> Version:
         """Bring tags, ACL, retention and legal hold of a version to what they were changed to last, here or there;

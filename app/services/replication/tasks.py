@@ -64,13 +64,12 @@ class ReplicationTasks:
 
     def perform(self, remote: RemoteStore, route: Route, errand: Errand, *, is_last_attempt: bool) -> bool:
         """Whether the version was sent. Raises RouteBlocked, and StoreError when the task must be retried."""
-        try:
-            bucket = self._store.bucket_get(route.bucket)
-            if bucket.bucket_id != route.bucket_id:
-                return False  # deleted and created again
-            version = self._store.version(route.bucket_id, errand.key, errand.place)
-        except Missing:
+        confirm_reads = self._store.begin_reads()
+        found = self._find(route, errand)
+        confirm_reads()
+        if found is None:
             return False  # deleted before it was sent; as on S3, it is not replicated
+        bucket, version = found
         to = route.destination
         rule, parcel = _parcel(bucket, to, version, errand)
         if parcel is None:
@@ -97,6 +96,13 @@ class ReplicationTasks:
             remote = ExpectingOwner(self._access.own_store_for(principal), owner)
         send = partial(self._sender.send, _server_call(bucket, self._now_ms()), remote, rule, to, parcel)
         return self._send(send, bucket, route, parcel, is_last_attempt)
+
+    def _find(self, route: Route, errand: Errand) -> tuple[Bucket, Version] | None:
+        with suppress(Missing):
+            bucket = self._store.bucket_get(route.bucket)
+            if bucket.bucket_id == route.bucket_id:  # otherwise it was deleted and created again
+                return bucket, self._store.version(route.bucket_id, errand.key, errand.place)
+        return None
 
     def _bound_owner(self, bucket: Bucket, to: Destination) -> str:
         """The id of the account to which a local destination is bound. Raises RouteBlocked."""

@@ -242,11 +242,13 @@ class Buckets:
         return bucket if bucket.owner == call.caller.canonical_id else None
 
     def _name_taken_error(self, call: RequestContext, name: str) -> S3Error:
+        confirm_reads = self._store.begin_reads()
         try:
             owner = self._store.bucket_get(name).owner
         except Missing:
             return S3Error("OperationAborted", reason="the bucket was deleted while it was being created")
         if owner == call.caller.canonical_id:
+            confirm_reads()  # clients take this error for success
             return S3Error("BucketAlreadyOwnedByYou", fields={"BucketName": name})
         return S3Error("BucketAlreadyExists", fields={"BucketName": name})
 

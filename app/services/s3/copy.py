@@ -423,10 +423,8 @@ class ObjectRenamer:
         if source_key == target.key:
             raise S3Error("InvalidRequest", "The source and the destination of a rename are the same object.")
         bucket = source_authorization.bucket
-        if self._find_earlier_result(call, bucket, request) is not None:
-            self._objects.flush(bucket)
-            if (earlier := self._find_earlier_result(call, bucket, request)) is not None:
-                return earlier
+        if earlier := self._objects.find_durable(bucket, lambda: self._find_earlier_result(call, bucket, request)):
+            return earlier
         tried: list[Version] = []
         for _ in range(RENAME_ATTEMPTS_MAX):
             source = self._source(call, request)

@@ -32,7 +32,7 @@ from app.core.s3.versions import least_seq, written_version_id
 from app.core.s3.xml import parse_complete_document
 from app.ports.metadata import Completion, PartCommit, VersionCheck
 from app.runtime.tasks import take_turn
-from app.services.auth.acls import flush_visible_changes
+from app.services.auth.acls import find_durable
 from app.services.auth.authorization import Authorizer
 from app.services.context import ObjectRef, RequestContext, UploadBody
 from app.services.events import write_tasks
@@ -308,9 +308,7 @@ class MultipartUploads:
         return PutResult(stored, written_version_id(stored))
 
     def _confirm_completed(self, bucket: Bucket, target: UploadTarget, requested: Sequence[RequestedPart]) -> PutResult:
-        self._find_completed(bucket, target, requested)
-        flush_visible_changes(self._store, bucket)
-        return self._find_completed(bucket, target, requested)
+        return find_durable(self._store, bucket, lambda: self._find_completed(bucket, target, requested))
 
     def _find_completed(self, bucket: Bucket, target: UploadTarget, requested: Sequence[RequestedPart]) -> PutResult:
         """The version made by an earlier completion of this upload with the same parts. Raises NoSuchUpload.

@@ -55,7 +55,7 @@ from app.core.s3.versions import (
 )
 from app.core.snapshot_rules import ALIAS_SUFFIX
 from app.ports.metadata import Announce, Commit, MetadataStore, VersionCheck
-from app.services.auth.acls import AclResolver, flush_visible_changes
+from app.services.auth.acls import AclResolver, find_durable
 from app.services.auth.authorization import Authorization, Authorizer
 from app.services.context import ClockAndIds, ObjectRef, RequestContext, UploadBody
 from app.services.events import (
@@ -349,9 +349,9 @@ class Objects:
         """Of a new object of this class."""
         return self._new_objects.profiles.tier(storage_class)
 
-    def flush(self, bucket: Bucket) -> None:
-        """See flush_visible_changes."""
-        flush_visible_changes(self._store, bucket)
+    def find_durable(self, bucket: Bucket, find: Callable[[], PutResult | None]) -> PutResult | None:
+        """See the function `find_durable`."""
+        return find_durable(self._store, bucket, find)
 
     def current_or_none(self, bucket: Bucket, key: bytes) -> Version | None:
         """The key's current version, without a permission check."""

@@ -62,6 +62,7 @@ class Watcher:
     def read(self, call: RequestContext) -> list[bytes] | None:
         """The lines of the next events that the caller may see; None if nothing is queued. `call`: with the caller's
         present permissions and the present time."""
+        confirm_reads = self._store.begin_reads()
         tasks = self._store.tasks_due(self._queue, EVERY_ROW, limits.DELIVERY_PAGE)
         self._keep_registered()
         if not tasks:
@@ -70,6 +71,7 @@ class Watcher:
             most = limits.WATCH_BACKLOG_MAX
             if self._store.tasks_count(self._queue, most + 1) > most:
                 raise _missed(f"the client is more than {most} events behind")
+        confirm_reads()
         events = [WatchedEvent(*json.loads(task.body)) for task in tasks]
         for name in {event.bucket for event in events}:
             self._refresh(name)

@@ -114,6 +114,7 @@ class TierAdmin:
 
     def remove(self, storage_class: str) -> None:
         """Remove a tier at which no object is stored."""
+        confirm_reads = self._store.begin_reads()
         use = self.find(storage_class)
         objects = use.objects + use.waiting
         if objects:
@@ -133,6 +134,7 @@ class TierAdmin:
                 "again later, "
             )
             raise CommandRefused("DeleteConflict", text + f"or see the error: zapfs admin tier show {storage_class}")
+        confirm_reads()
         for note in (EMPTYING_NOTE, ERROR_NOTE):
             self._store.note_put(note + storage_class, None)
         self._commands.submit(lambda command_id: RemoveTier(command_id, storage_class))

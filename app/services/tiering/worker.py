@@ -239,7 +239,11 @@ class TierWorker:
         """Only moves never wait for long. The other queues have distant dates on purpose, such as a restore's end."""
         if kind == MOVE_QUEUE:
             return self._due_moves.of(kind + storage_class, now_ms, limit)
-        return self._store.tasks_due(kind + storage_class, now_ms, limit, is_hint=True)
+        confirm_reads = self._store.begin_reads()
+        due = self._store.tasks_due(kind + storage_class, now_ms, limit, is_hint=True)
+        if due and kind == OBJECT_QUEUE:
+            confirm_reads()
+        return due
 
     def _leave_to_others(self) -> None:
         """Give up the lease while a remote does not respond: another process may reach it."""

@@ -21,6 +21,7 @@ from app.adapters.metadata.mysql import MysqlStore, Pipeline, parse_mysql_url
 from app.adapters.metadata.mysql_connection import connect_server
 from app.adapters.metadata.mysql_errors import ReadOnlyServer, UnsupportedServer, is_read_only
 from app.adapters.metadata.mysql_replicas import DatabaseObserver
+from app.backup.stores.shard_snapshots import open_snapshot
 from app.config.settings import Settings
 from app.core.database_members import Data, Phase, Report, choose_donors
 from app.core.errors import Missing, Unavailable
@@ -381,3 +382,24 @@ def test_a_wrong_option_is_not_mistaken_for_damaged_data(tmp_path):
     finally:
         alone.kill(0)
     assert (data / "ibdata1").read_bytes() == b"not a tablespace" * 4096
+
+
+@pytest.mark.cluster
+def test_reads_are_confirmed_only_by_the_server_process_that_served_them(galera, store):
+    confirm_reads = store.begin_reads()
+    confirm_reads()
+    writer = galera.writer()
+    galera.kill(writer)
+    galera.start(writer)
+    galera.wait_synced()
+    with pytest.raises(Unavailable, match="restarted or changed its writer"):
+        confirm_reads()
+    store.begin_reads()()
+
+
+@pytest.mark.cluster
+def test_the_snapshot_of_a_backup_is_confirmed_after_other_commits(galera, store):
+    with open_snapshot(parse_mysql_url(galera.url)) as snapshot:
+        for number in range(20):
+            store.note_put("during a backup", b"%d" % number)
+        assert len(list(snapshot.lines(["bucket"]))) > 1

@@ -17,6 +17,7 @@ from app.ports.metadata import EVENT_QUEUE
 from app.services.context import Caller, ClockAndIds, RequestContext, RequestTrace
 from app.services.events import DeliverySettings, EventDelivery, EventTarget, event_tasks
 from migrations.run import migrate_sqlite
+from tests.support.restarts import restarting_after
 
 ARN = "arn:zapfs:sqs:r:1:hook"
 BRIDGE = "arn:zapfs:events:r:1:bus"
@@ -309,3 +310,13 @@ def test_a_target_whose_library_raises_backs_off_and_delays_no_other(desk: Desk)
     for _ in range(3):
         desk.deliveries.run("one")
     assert (desk.keys(), desk.deliveries.counts.failed) == (["other"], 1)
+
+
+def test_unconfirmed_events_are_not_sent(desk: Desk) -> None:
+    with restarting_after(desk.store, "tasks_due"):
+        assert desk.deliveries.run("me") == 0
+        desk.queue(b"k")
+        with pytest.raises(Unavailable, match="restarted"):
+            desk.deliveries.run("me")
+    assert desk.keys() == []
+    assert desk.deliveries.run("me") == 1

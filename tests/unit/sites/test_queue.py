@@ -1,10 +1,15 @@
 """The primary's queue of changes: who has one, its bound, and the recovery after it was dropped."""
 
+from contextlib import suppress
+
 from gevent.event import Event
 
+from app.core.errors import Unavailable
 from app.core.site_changes import MARK_CONFIG, QUEUE_PREFIX
 from app.sites import copier, upkeep
+from app.sites.comparisons import oldest_comparison_ms
 from tests.support.in_process_server import noise
+from tests.support.restarts import restarting_after
 
 
 def queued(server) -> int:
@@ -91,3 +96,33 @@ def test_a_transfer_that_outlasts_its_queue_does_not_bring_back_a_deleted_object
     may_end.set()
     pair.drain()
     pair.assert_same()
+
+
+def test_the_follower_gets_no_unconfirmed_change(pair):
+    primary = pair.primary
+    with restarting_after(primary.store, "changes", of=primary.local.rows):
+        primary.ok("PUT", "/bucket/k", b"second")
+        with suppress(Unavailable):
+            pair.round()
+    assert pair.follower.ok("GET", "/bucket/k").body == b"first"
+    pair.later(60)
+    pair.drain()
+    pair.assert_same()
+
+
+def test_the_time_of_the_follower_does_not_rest_on_unconfirmed_marks(pair):
+    primary, local = pair.primary, pair.follower.local
+    before_ms = local.progress(local.site).complete_ms
+    pair.later(60)
+    with restarting_after(primary.store, "marks_other_than", of=primary.local.rows), suppress(Unavailable):
+        pair.copy()
+    assert local.progress(local.site).complete_ms == before_ms
+
+
+def test_a_comparison_gets_no_unconfirmed_bucket(unpaired):
+    primary = unpaired.primary
+    unpaired.follow()
+    with restarting_after(primary.store, "versions_scan"), suppress(Unavailable):
+        for _ in range(3):
+            unpaired.round()
+    assert oldest_comparison_ms(unpaired.follower.store) is not None

@@ -20,7 +20,7 @@ from app.core.cluster.key_deletion import (
     with_unconfirmed_deletions,
 )
 from app.core.cluster.state import CHECKED_KEY_DELETION, KEY_DESTRUCTION
-from app.core.errors import CommandRefused, S3Error
+from app.core.errors import CommandRefused, S3Error, Unavailable
 from app.core.health.verdict import joined
 from app.core.trusted_date import GapCauses
 from app.services.background.key_deletion import KeyDestroyer
@@ -30,6 +30,7 @@ from app.services.kms import Keyring, KmsKeys
 from tests.raft.process import addresses
 from tests.support.in_process_server import InProcessServer
 from tests.support.job_server import SSE_KMS, JobServer
+from tests.support.restarts import restarting_after
 from tests.support.waiting import eventually
 
 DAY_S = 86_400
@@ -278,3 +279,12 @@ def test_the_log_of_a_manager_forgets_destroyed_material(tmp_path):
         assert eventually(lambda: machine.state() == before)
     finally:
         node.close()
+
+
+def test_an_unconfirmed_scan_does_not_prove_that_a_key_is_unused(server):
+    server.keys.schedule_deletion("invoices", 7, only_if_unused=True, is_checked=False)
+    server.state_after(6.9)
+    with restarting_after(server.zapfs.store, "holders_walk"), pytest.raises(Unavailable, match="restarted"):
+        server.state_after(0.2)
+    assert server.keys.find("invoices").state == "PendingDestruction"
+    assert server.state_after() == "Deleted"

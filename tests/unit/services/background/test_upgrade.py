@@ -35,6 +35,7 @@ from app.services.cluster.backups import BackupCodec, Backups
 from app.services.cluster.rollout import finalize, nodes_below
 from app.services.cluster.state_import import import_state
 from app.services.iam.iam import DryRunCluster
+from tests.support.restarts import restarting_after
 
 START_MS = 1_800_000_000_000
 OLD = NodeRelease("0.6.0", ROLLBACK_FORMATS)
@@ -256,3 +257,9 @@ def test_start_keeps_the_sign_that_no_earlier_release_has_run(tmp_path):
     directory.same_release.touch()
     data_dir.create_directories(directory)
     assert directory.same_release.exists()
+
+
+def test_an_unconfirmed_hold_is_not_acknowledged(upgraded):
+    upgraded.upgrade.hold()
+    with restarting_after(upgraded.store, "note_get"), pytest.raises(Unavailable, match="restarted"):
+        upgraded.upgrade.hold()

@@ -25,6 +25,7 @@ from app.services.s3.objects import ReadSelection
 from tests.support.in_process_server import InProcessServer
 from tests.support.remotes.migrated_bucket import NAME, Move
 from tests.support.remotes.migration_source import GONE, OtherStore, fail
+from tests.support.restarts import restarting_after
 
 
 @pytest.fixture
@@ -318,6 +319,18 @@ class TestJob:
             job.turn()
             gevent.joinall([work for _, work in job._work.values()])
         return Migration.parse(zapfs.store.note_get(note))
+
+    def test_migration_does_not_finish_on_unconfirmed_copies(self, move: Move) -> None:
+        with restarting_after(move.zapfs.store, "versions_scan"):
+            assert self.turns(move, "finishing").state == "finishing"
+        assert MIGRATION_CONFIG in move.bucket.configs
+        assert self.turns(move, "finishing").state == "finished"
+
+    def test_repeated_deletion_is_not_acknowledged_unconfirmed(self, move: Move) -> None:
+        move.put("own", b"data")
+        move.delete("own", "null")
+        with restarting_after(move.zapfs.store, "version"), pytest.raises(Unavailable, match="restarted"):
+            move.delete("own", "null")
 
     def test_migration_finishes_when_everything_is_copied(self, move: Move) -> None:
         assert self.turns(move, "running").state == "running"

@@ -29,7 +29,7 @@ PASSED_THROUGH = {
     "a follower copies only local objects": "sites",
     "does not concern objects": """tasks_put tasks_add tasks_due tasks_get tasks_scan tasks_done tasks_finish
         task_amend tasks_count note_get note_put notes_scan lease_take is_disk_full close tasks_update by_shard
-        bucket_place notes_get""",
+        bucket_place notes_get begin_reads""",
 }
 """Why the source is not consulted -> the methods."""
 

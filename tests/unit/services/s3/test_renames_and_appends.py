@@ -19,6 +19,7 @@ from app.services.s3.copy import RenameRequest
 from app.services.s3.objects import ReadSelection
 from tests.support.identity.identities import refused, text
 from tests.support.in_process_server import MIB, BytesBody, InProcessServer, noise
+from tests.support.restarts import restarting_after
 from tests.support.versioned_bucket import Versioned
 
 
@@ -169,3 +170,11 @@ def test_rename_is_authorized_by_the_attributes_of_its_result(zapfs: Versioned) 
 
     assert refused(rename, b"plain", kms) == refused(rename, b"tagged", kms) == "AccessDenied"
     assert rename(b"sealed", {}).version_id == rename(b"sealed", {}).version_id
+
+
+def test_repeated_rename_is_not_acknowledged_for_an_unconfirmed_result(zapfs: Versioned) -> None:
+    request = RenameRequest(ObjectRef("bucket", b"new"), b"old", token="token-1")
+    zapfs.write(b"old", b"first")
+    zapfs.renaming.rename(zapfs.call(), request)
+    with restarting_after(zapfs.store, "current"), pytest.raises(Unavailable, match="restarted"):
+        zapfs.renaming.rename(zapfs.call(), request)

@@ -7,7 +7,7 @@ import pytest
 
 from app.core import limits
 from app.core.checksums import NOTHING_DECLARED
-from app.core.errors import Full, S3Error
+from app.core.errors import Full, S3Error, Unavailable
 from app.core.s3.headers import NO_WRITE_OPTIONS, parse_write_options
 from app.core.s3.minio_events import Watch, watch_queue
 from app.services.context import ANONYMOUS_CALLER, ObjectRef, UploadBody
@@ -16,6 +16,7 @@ from app.services.s3.buckets import NewBucket
 from app.services.s3.watching import Watcher
 from tests.support.identity.authorization import statement, user
 from tests.support.in_process_server import OTHER, OWNER, BytesBody
+from tests.support.restarts import restarting_after
 from tests.support.versioned_bucket import Versioned
 
 EVERYTHING = Watch(("s3:ObjectCreated:*", "s3:ObjectRemoved:*", "s3:BucketCreated:*", "s3:BucketRemoved:*"))
@@ -210,3 +211,12 @@ def test_invalid_selection_is_refused(server, selection):
     with pytest.raises(S3Error) as refusal:
         watch(server, selection=selection)
     assert refusal.value.code == "InvalidArgument"
+
+
+def test_unconfirmed_events_are_not_shown(server):
+    watcher = watch(server)
+    with restarting_after(server.store, "tasks_due"):
+        assert seen(server, watcher) == []
+        server.put(b"k", b"")
+        with pytest.raises(Unavailable, match="restarted"):
+            seen(server, watcher)
