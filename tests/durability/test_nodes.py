@@ -25,6 +25,7 @@ from app.core.callbacks import do_nothing
 from app.core.cluster.database import DatabaseMark
 from app.core.cluster.machines import Move
 from app.core.cluster.shared_settings import SettingValues
+from app.core.database_ballots import Ballot
 from app.core.database_members import MemberLineage
 from app.core.errors import Unavailable
 from app.operations.database.gateway_database import RememberedMark
@@ -194,6 +195,13 @@ def test_state_transfer_to_a_database_member_is_durable(durable, member):
         member.complete(LINEAGE)
     with durable():
         member.allow_bootstrap("history", 7)
+
+
+def test_ballot_of_a_database_member_is_durable(durable, member):
+    for ballot in (Ballot.first("db", 0, "first"), None):
+        with durable("MemberDirectory.write_ballot"):
+            member.write_ballot(ballot)
+        assert member.read_ballot() == ballot
 
 
 @pytest.mark.parametrize("is_other_disk", [False, True])

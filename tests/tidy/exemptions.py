@@ -26,6 +26,7 @@ CLOCKS: dict[str, tuple[frozenset[str], str]] = {
         "bounds the wait for standbys; it dates nothing",
     ),
     "app/adapters/metadata/mysql.py": (frozenset({"time.monotonic"}), "ends what it remembers; it dates nothing"),
+    "app/adapters/metadata/mysql_confirmation.py": (frozenset({"time.monotonic"}), "times waits; it dates nothing"),
     "app/adapters/metadata/mysql_pool.py": (frozenset({"time.monotonic"}), "times connections; it dates nothing"),
     "app/adapters/metadata/sqlite.py": (frozenset({"time.monotonic"}), "times commits; it dates nothing"),
     "app/adapters/metadata/shards.py": (frozenset({"time.monotonic"}), "times retries and probes; it dates nothing"),

@@ -1,18 +1,27 @@
-"""The confirmation of commits on one real Galera cluster. Each test leaves three synced members."""
+"""The confirmation of commits on one real Galera cluster. The last test finalizes it."""
 
 from contextlib import ExitStack, closing
 
 import gevent
+import pymysql
 import pytest
 
 from app.adapters.metadata import mysql, mysql_confirmation
 from app.adapters.metadata.mysql import MysqlStore, parse_mysql_url
+from app.adapters.metadata.mysql_fence import shut_out_old_gateways
 from app.core.errors import OutcomeUnknown
+from app.operations.node.data_dir import is_marked_finalized
 from tests.support.cluster.galera import PASSWORD, running_galera
 from tests.support.database_observation import observe_database
 from tests.support.waiting import until, wait_until
 
 pytestmark = [pytest.mark.timeout(900), pytest.mark.cluster]
+
+OLD_FENCE = (
+    "UPDATE writer_fence SET fenced_changes = IF(writer = @@wsrep_node_incoming_address, fenced_changes + 1, NULL) "
+    "WHERE slot = %s"
+)
+OLD_TAKEOVER = "INSERT INTO writer_fence VALUES (%s, %s, 0) ON DUPLICATE KEY UPDATE writer = VALUES(writer)"
 
 
 @pytest.fixture(scope="module")
@@ -119,3 +128,24 @@ def test_a_member_of_an_earlier_release_commits_without_confirmations(galera):
             assert store.note_get("as before") == b"stored"
     finally:
         galera.sql(writer, "SET SESSION wsrep_on = OFF", f"GRANT {privilege} TO zapfs")
+
+
+def test_a_gateway_of_an_earlier_release_cannot_commit_even_after_its_takeover(galera, store):
+    address = parse_mysql_url(galera.url)
+    writer = galera.writer()
+    store.note_put("finalized", b"not yet")
+    assert observe_database(address).admits_old_gateways
+    with mysql.cursor(address) as cursor:
+        for _ in range(2):
+            shut_out_old_gateways(cursor)
+    assert not observe_database(address).admits_old_gateways
+    for number in (writer, followers(galera)[0]):
+        with closing(mysql.connect_server(address.servers[number])) as old:
+            old.cursor().executemany(OLD_TAKEOVER, [(slot, galera.names[number]) for slot in range(64)])
+            for slot in range(64):
+                with pytest.raises(pymysql.MySQLError, match="out of range"):
+                    old.cursor().execute(OLD_FENCE, (slot,))
+    store.note_put("finalized", b"now")
+    assert galera.writer() == writer
+    galera.wait_settled()
+    assert all(is_marked_finalized(galera.directory(number)) for number in range(3))

@@ -5,35 +5,21 @@ import shutil
 import signal
 from contextlib import closing
 
-import pymysql
 import pytest
 
-from app.adapters.metadata import mysql
-from app.adapters.metadata.mysql import MysqlStore, parse_mysql_url
+from app.adapters.metadata.mysql import MysqlStore
 from app.core.database_members import Phase
 from app.core.errors import Missing, Unavailable
-from app.operations.node.data_dir import is_marked_finalized
 from tests.support.cluster.galera import PASSWORD, running_galera
-from tests.support.database_observation import observe_database
-from tests.support.waiting import until, wait_until
+from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.timeout(900), pytest.mark.cluster]
-
-OLD_FENCE = (
-    "UPDATE writer_fence SET fenced_changes = IF(writer = @@wsrep_node_incoming_address, fenced_changes + 1, NULL) "
-    "WHERE slot = %s"
-)
-OLD_TAKEOVER = "INSERT INTO writer_fence VALUES (%s, %s, 0) ON DUPLICATE KEY UPDATE writer = VALUES(writer)"
 
 
 @pytest.fixture(scope="module")
 def galera(tmp_path_factory):
     with running_galera(tmp_path_factory.mktemp("galera")) as cluster:
-        with closing(MysqlStore(cluster.url, 1)) as store:  # open during the finalization
-            store.note_put("before", b"")
-            assert observe_database(parse_mysql_url(cluster.url)).admits_old_gateways
-            cluster.finalize()
-            store.note_put("after", b"")
+        cluster.finalize()
         yield cluster
 
 
@@ -61,21 +47,6 @@ def wait_for_reason(galera, number, text):
         return report and report.phase is Phase.WAITING and text in report.detail and report.detail
 
     return wait_until(reason, 120, describe=galera.logs, interval_s=0.3)
-
-
-def test_a_gateway_of_an_earlier_release_cannot_commit_even_after_its_takeover(galera):
-    address = parse_mysql_url(galera.url)
-    assert not observe_database(address).admits_old_gateways
-    writer, follower, _ = roles(galera)
-    for number in (writer, follower):
-        with closing(mysql.connect_server(address.servers[number])) as old:
-            old.cursor().executemany(OLD_TAKEOVER, [(slot, galera.names[number]) for slot in range(64)])
-            for slot in range(64):
-                with pytest.raises(pymysql.MySQLError, match="out of range"):
-                    old.cursor().execute(OLD_FENCE, (slot,))
-    put(galera, "new gateway")
-    assert galera.writer() == writer
-    assert all(is_marked_finalized(galera.directory(number)) for number in range(3))
 
 
 def test_two_members_restart_after_an_orderly_shutdown_whose_last_member_stays_off(galera):
@@ -113,9 +84,8 @@ def test_a_last_member_with_a_frozen_supervisor_acknowledges_nothing_and_serves_
                 isolated.note_get("register")
         finally:
             galera.processes[writer].send_signal(signal.SIGCONT)
-        galera.wait_settled()
-        assert until(lambda: has(galera, "register"))
-    assert not has(galera, "unconfirmed")
+    galera.wait_settled()
+    assert (has(galera, "register"), has(galera, "unconfirmed")) == (True, False)
 
 
 def test_an_empty_and_an_outdated_member_wait_for_the_third(galera):

@@ -1,9 +1,14 @@
 """What the files of a database member say about its data."""
 
+import json
+
 import pytest
 
 from app.adapters.galera.directory import MemberDirectory
-from app.core.database_members import Data, MemberLineage
+from app.adapters.galera.peers import parse_report, report_as_json
+from app.core.database_ballots import Ballot, Fork, Rank
+from app.core.database_members import Data, MemberLineage, Phase, Report
+from app.core.errors import Corrupt
 
 LINEAGE = MemberLineage("db", "branch")
 
@@ -69,3 +74,16 @@ def test_data_that_is_set_aside_is_kept(member):
     target = member.set_aside("now")
     assert (target / "zapfs/chunk.ibd").read_text() == "zapfs/chunk.ibd"
     assert not list(member.data.iterdir())
+
+
+def test_a_ballot_is_read_as_it_was_written_and_a_damaged_one_is_reported(member):
+    ballot = Ballot("db", (Fork(1, 7, "b"),), "a:1", 2, "c:1", {"c:1": 2}, 1, ("a:1", "c:1"), Rank(1, 9))
+    assert member.read_ballot() is None
+    member.write_ballot(ballot)
+    assert member.read_ballot() == ballot
+    report = Report("a:1", (), Phase.JOINING, ballot=ballot, acknowledges_alone=True, table_bytes=5, copied_percent=0)
+    assert parse_report(json.dumps(report_as_json(report)).encode(), "a:1") == report
+    for damaged in ("", "[]", '{"database_id": "db"}'):
+        (member.root / "ballot.json").write_text(damaged)
+        with pytest.raises(Corrupt, match=r"ballot\.json is damaged"):
+            member.read_ballot()

@@ -80,14 +80,15 @@ def test_a_running_server_is_changed_once_and_a_failure_is_repeated():
     assert statements == [f"ALTER USER zapfs@'%' REQUIRE {kind}" for kind in ("X509", "X509", "NONE")]
 
 
-def test_the_supervisor_applies_the_requirement_before_a_start_and_while_it_is_synced():
-    server = Mock(**{"status.return_value": ServerStatus(True, True, 1)})
-    supervisor = MemberSupervisor(Report("a:1", ("a:1",), Phase.WAITING), Mock(), server, Mock(collect=dict), Mock())
+def test_the_supervisor_applies_the_requirement_before_a_start_and_while_it_is_synced(tmp_path):
+    server = Mock(**{"status.return_value": ServerStatus(True, True, 1, 1), "fence.return_value": (False, False)})
+    directory = Mock(root=tmp_path, table_bytes=int)
+    supervisor = MemberSupervisor(Report("a:1", ("a:1",), Phase.WAITING), directory, server, Mock(collect=dict), Mock())
     supervisor.requires_certificate = lambda: True
     supervisor._start(MemberDecision(Action.JOIN, ""))
     assert [call[0] for call in server.method_calls] == ["require_certificate", "configure", "start"]
     server.require_certificate.side_effect = Unavailable("timed out")
-    assert supervisor._observe(MemberLineage(), is_admitted=True)
+    assert supervisor._observe(MemberLineage(), {}, is_admitted=True)
     assert [call.kwargs for call in server.require_certificate.call_args_list] == [{"is_required": True}] * 2
 
 

@@ -27,11 +27,11 @@ A, B, C = (Report(name, MEMBERS, Phase.SYNCED, Data.INTACT, LINEAGE, is_operatio
         ((B, C), (*MEMBERS, "d:1"), 1),
     ],
 )
-def test_new_connections_are_opened_only_if_a_member_is_not_known_to_be_synced(probed, members, collections):
+def test_new_connections_are_opened_only_if_a_member_is_not_known_to_be_synced(probed, members, collections, tmp_path):
     server = Mock(**{"exit_code.side_effect": [None, 0], "status.return_value": ServerStatus(True, True, 1, 3)})
     server.fence.return_value = False, False
     peers = Mock(**{"collect.return_value": {report.name: report for report in probed}})
-    supervisor = MemberSupervisor(A, Mock(), server, peers, Mock())
+    supervisor = MemberSupervisor(A, Mock(root=tmp_path), server, peers, Mock())
     supervisor.stopping = Mock(**{"wait.return_value": False})
     supervisor.probed = lambda: {report.name: report for report in probed}
     supervisor.members = lambda: members

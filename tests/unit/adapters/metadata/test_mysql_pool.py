@@ -12,8 +12,9 @@ from app.adapters.metadata import mysql_pool, mysql_writer
 from app.adapters.metadata.mysql_address import parse_mysql_url
 from app.adapters.metadata.mysql_connection import ReplicationKind
 from app.adapters.metadata.mysql_errors import ReadOnlyServer
+from app.adapters.metadata.mysql_fence import Fence
 from app.adapters.metadata.mysql_pool import ConnectionPool
-from app.adapters.metadata.mysql_writer import WriterLocator, _Candidate, _Fence
+from app.adapters.metadata.mysql_writer import WriterLocator, _Candidate
 from app.core.errors import Unavailable
 from app.runtime.transfer_activity import report_activity
 
@@ -78,7 +79,7 @@ class Members:
     def _examine(self, server, link):
         self.searches += server.host == "b"
         is_orphaned = self.is_orphaned and self.writer == "a"
-        return _Candidate(server, link, server.host == self.writer, server.host, _Fence(self.writer), is_orphaned)
+        return _Candidate(server, link, server.host == self.writer, server.host, Fence(self.writer), is_orphaned)
 
 
 @pytest.fixture

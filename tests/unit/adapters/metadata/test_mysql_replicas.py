@@ -108,3 +108,14 @@ def test_several_vtgates_are_one_database():
     vtgates = [ServerView(name, is_vtgate=True) for name in "bc"]
     assert summary([down("a"), *vtgates]) == ("synced*", 0)
     assert summary([ServerView("a"), *vtgates]) == ("synced* unusable unusable", 0)
+
+
+def test_a_full_copy_shows_its_progress_and_the_writes_on_one_disk():
+    donor = galera("a", "a,b", local_state="2")._replace(alone_since_s=100, copied={"b": 42, "c": 0})
+    found = observation_of([donor, down("b"), down("c")])
+    assert [(one.state, one.detail) for one in found.members[1:]] == [
+        ("joining", "it has received 42 % of the database"),
+        ("joining", "it is waiting for its copy to begin"),
+    ]
+    assert found.alone == {"a": 100}
+    assert not observation_of([galera("a", "a")._replace(alone_since_s=100)]).alone

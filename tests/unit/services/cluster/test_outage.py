@@ -1,9 +1,12 @@
 """The verdict of a cluster whose heartbeats cannot show that it is down."""
 
+from dataclasses import replace
+
 import pytest
 
 from app.cli.admin.node_commands import format_machines
 from app.core.cluster.commands import BindDatabase
+from app.core.database_ballots import Ballot
 from app.core.database_members import Data, Phase, Report
 from app.services.cluster.outage import NodeProbe, ProbedMachines
 from tests.support.cluster.simulated_machines import SimulatedCluster
@@ -51,6 +54,17 @@ def test_stopped_database_is_critical_and_its_next_step_names_the_members_to_giv
     command = f"`zapfs database continue-without {addresses} --yes` on a" if given_up else "continue-without"
     assert (command in first.remedy) == bool(given_up)
     assert f"  next step {first.remedy}" in format_machines(cluster.status.listing())
+
+
+@pytest.mark.parametrize("phase", [Phase.CHECKING, Phase.DETACHED, Phase.WAITING])
+@pytest.mark.parametrize("is_founder_absent", [False, True])
+def test_no_operator_is_called_while_a_majority_restarts_the_database(cluster, phase, is_founder_absent):
+    roster = cluster.roster
+    *present, absent = members = tuple(sorted(roster.members))
+    ballot = replace(Ballot.first("db", 0, "first"), members=members, pledges={absent: 1} if is_founder_absent else {})
+    reports = {name: Report(name, members, phase, Data.INTACT, position=5, ballot=ballot) for name in present}
+    (stopped,) = ProbedMachines(roster, reports, {}, has_leader=True).conditions()
+    assert ("continue-without" in stopped.remedy, stopped.remedy[:4] != "wait") == (is_founder_absent,) * 2
 
 
 @pytest.mark.parametrize(
