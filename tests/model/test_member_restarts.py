@@ -257,11 +257,9 @@ def test_a_member_of_an_earlier_generation_is_not_the_best_however_far_it_has_wr
     a = world.members["a:1"]
     b, c = leave_behind(world, a)
     world.run_for(100)
-    world.is_writing = False
     a.cut_power()
     a.is_cut_off = False
-    world.is_writing = True
-    world.run_until(lambda: world.is_settled() and c.disk.writes[-1] in world.acknowledged)
+    assert_serves(world)
     assert len(a.disk.writes) > len(c.disk.writes)
     cut_power(b, c)
     boot(a, c)
