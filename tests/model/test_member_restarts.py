@@ -2,6 +2,7 @@
 
 import os
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 
@@ -132,6 +133,21 @@ def test_a_power_cut_while_the_rule_begins_loses_nothing(new, ticks):
     new.run_for(40)
     a.boot()
     assert_serves(new)
+
+
+def test_a_member_that_has_stored_no_ballot_may_write_alone_so_the_others_wait_for_it(new, monkeypatch):
+    a, b, c = new.members.values()
+    monkeypatch.setattr(a.disk, "write_ballot", Mock(side_effect=OSError("No space left on device")))
+    new.is_finalized = True
+    new.run_until(lambda: b.disk.ballot and c.disk.ballot)
+    new.run_for(10)
+    shut_down(new, b)
+    shut_down(new, c)
+    new.run_for(10)
+    assert a.run.is_alone
+    a.cut_power()
+    boot(b, c)
+    assert f"{a.name} did not respond" in waits(new, b, c)
 
 
 def test_founder_and_copier_restart_after_a_cut_during_the_copy(world):
