@@ -340,6 +340,9 @@ def _continue_without(given: argparse.Namespace, settings: Settings, identity: T
     peers = Peers(names, identity)
     reports = peers.collect()
     _print_members(names, reports, peers)
+    if _runs_without(names, without, reports):
+        print_line(f"The database is already running without {', '.join(without)}, so nothing was changed.")
+        return 0
     _require_reason_to_continue(names, without, reports)
     if not given.new_database and not any(report.data in (Data.INTACT, Data.SINGLE) for report in reports.values()):
         raise CannotStart(
@@ -380,6 +383,13 @@ def _member_named(word: str, names: Sequence[str], machines: Mapping[str, str]) 
             f"{word} does not name one of {'the voting nodes' if machines else 'database_members'}: {listed}"
         )
     return found[0]
+
+
+def _runs_without(names: Sequence[str], without: Sequence[str], reports: Reports) -> bool:
+    """As after a restart by a majority. Any other minority may not have noticed a failure yet."""
+    synced = [report for report in reports.values() if report.phase is Phase.SYNCED]
+    is_stable = 2 * _count_synced(reports) > len(names) or any(one.ballot and one.acknowledges_alone for one in synced)
+    return is_stable and not any(report.name in without for report in synced)
 
 
 def _require_reason_to_continue(names: Sequence[str], without: Sequence[str], reports: Reports) -> None:
