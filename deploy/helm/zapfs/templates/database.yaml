@@ -20,7 +20,7 @@ metadata:
 spec:
   serviceName: {{ $name }}
   replicas: {{ include "zapfs.databaseMembers" . }}
-  # After a stop of all members, none becomes ready until all have started. Updates still replace one pod at a time.
+  # After a stop of all members, none becomes ready until others have started. Updates still replace one pod at a time.
   podManagementPolicy: Parallel
   selector:
     matchLabels:
