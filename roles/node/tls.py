@@ -17,6 +17,8 @@ from app.operations.node.data_dir import InvalidSetting
 from roles.node import inherited_config
 
 if TYPE_CHECKING:
+    import ssl
+
     from app.runtime.http1.certificates import CertificateChange, ServerCertificates
     from app.runtime.telemetry.log import Log
     from app.runtime.telemetry.metrics import Labels
@@ -56,6 +58,11 @@ def is_encrypted_role(settings: Settings, role: str) -> bool:
 def scheme_of_role(settings: Settings, role: str) -> str:
     """The scheme for the address that the process of a role serves."""
     return scheme(settings, _LISTENERS.get(role, ""))
+
+
+def context_of(settings: Settings, listener: str) -> "ssl.SSLContext | None":
+    """The context of an address of the settings; None without TLS. Raises InvalidSetting."""
+    return certificates(settings).context if is_encrypted(settings, listener) else None
 
 
 def is_admin(role: str) -> bool:

@@ -50,6 +50,7 @@ from app.core.cluster.site import OWN_KEY_REQUIRED
 from app.core.cluster.versions import CONFIRM_HEADER, UNCONFIRMED_HEADER
 from app.core.errors import StoreError
 from app.core.foreign_text import Verbatim, printable
+from app.core.health.verdict import HEALTH_HEADER
 from app.core.typed_text import parse_toml
 from app.operations.node import server_places
 from app.operations.node.data_dir import MARKER, CannotStart, DataDir, is_stopped
@@ -182,14 +183,14 @@ class AdminClient:
                 ) from error
             raise Absent(f"{self._endpoint} is unreachable: {reason}") from error
 
-    def readiness(self) -> int:
-        """The status of /ready. Raises Absent."""
+    def readiness(self) -> tuple[int, bool]:
+        """The status of /ready, and whether it has a verdict, which a node lacks during its start. Raises Absent."""
         try:
             with self._opener.open(f"{self._endpoint}/ready", timeout=_PROBE_SECONDS_MAX) as response:
-                return int(response.status)
+                return int(response.status), HEALTH_HEADER in response.headers
         except urllib.error.HTTPError as error:
             error.close()
-            return error.code
+            return error.code, HEALTH_HEADER in error.headers
         except (OSError, HTTPException, ValueError) as error:
             raise Absent(f"{self._endpoint} is unreachable: {getattr(error, 'reason', error)}") from error
 
@@ -264,18 +265,22 @@ class FailoverClient(AdminClient):
 
 
 def _first_ready(clients: Sequence[AdminClient]) -> AdminClient:
-    """Without a ready one, the first that responds: it may serve the command that fixes it. Raises Absent."""
-    responding, reasons = [], []
+    """Without a ready one, the first that responds: it may serve the command that fixes it. A node that is still
+    starting has no admin API, and comes last. Raises Absent."""
+    responding: list[AdminClient] = []
+    starting: list[AdminClient] = []
+    reasons = []
     for client in clients:
         try:
-            if client.readiness() == HTTPStatus.OK:
+            status, has_verdict = client.readiness()
+            if status == HTTPStatus.OK:
                 return client
-            responding.append(client)
+            (responding if has_verdict else starting).append(client)
         except Absent as error:
             reasons.append(str(error))
-    if not responding:
+    if not (responding or starting):
         raise Absent("; ".join(reasons))
-    return responding[0]
+    return (responding or starting)[0]
 
 
 def _warn_of_unconfirmed(header: str) -> None:

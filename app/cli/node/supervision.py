@@ -46,7 +46,7 @@ from roles.node import inherited_config, tls
 
 _TASK: Final = "preparation"
 _STEP_SECONDS: Final = 1.0
-_BACKOFF_SECONDS_MAX: Final = 5.0  # a gateway exits while the database is down, and is needed as soon as it is up
+_BACKOFF_SECONDS_MAX: Final = 5.0
 _MISTAKE_BACKOFF_SECONDS: Final = 30.0  # after exit code 2, which only an operator can fix
 _SOFTWARE_SECONDS: Final = 5.0
 _ADDRESS_SECONDS: Final = 20.0  # without its address, before the node stops its roles and waits for it
@@ -258,6 +258,8 @@ class NodeSupervisor:
         if self._has_new_turn() and not restarts.is_whole_turn:
             self._turn_begun = restarts.turn_number
             self._ask_to_stop(GATEWAY)
+        if not self._children[GATEWAY].is_ready and self._gateway_members != plan.roster.members:
+            self._ask_to_stop(GATEWAY)  # it may be waiting for a writer that its settings do not list
 
     def _has_new_turn(self) -> bool:
         restarts = self._plan.roster.restarts

@@ -1,5 +1,7 @@
 """`zapfs metadata`: the checks before a gateway starts."""
 
+import socket
+
 from app.cli.serve import cluster_node, prefork
 from app.cli.serve.cluster_node import NodeKind
 from app.config.settings import Settings
@@ -23,7 +25,14 @@ def _prepare_gateway(settings: Settings) -> None:
     check_targets(settings)
     if not settings.metadata_url:
         require_unmoved_database(settings.data_dir)
-    stores.migrate_metadata(settings)
+        stores.migrate_metadata(settings)
+
+
+def _wait_for_database(settings: Settings, s3: socket.socket, operations: socket.socket) -> None:
+    if settings.metadata_url:
+        from app.cli.serve.database_wait import wait_for_database  # loads PyMySQL, which SQLite does not need
+
+        wait_for_database(settings, s3, operations)
 
 
 _KIND = NodeKind(
@@ -35,4 +44,5 @@ _KIND = NodeKind(
     "",
     _prepare_gateway,
     credentials.node_master_keys,
+    _wait_for_database,
 )

@@ -40,8 +40,8 @@ class NodeKind:
     """What differs between gateways and file hosts.
 
     `workers`, `agent`: the roles of the workers and of the agent process. `answers`: a path to which ready workers
-    return 200, "" for any response to /. `prepare` raises Refusal, StoreError, MigrationError
-    or OSError.
+    return 200, "" for any response to /. `wait` follows `prepare`, and responds on the listeners of the workers and
+    of the agent process meanwhile. Both raise CannotStart, StoreError, MigrationError or OSError.
     """
 
     name: str
@@ -52,6 +52,7 @@ class NodeKind:
     answers: str
     prepare: Callable[[Settings], None]
     master_keys: Callable[[Settings], tuple[bytes, ...]]
+    wait: Callable[[Settings, socket.socket, socket.socket], None] = lambda *_: None
 
 
 @dataclass(frozen=True, slots=True)
@@ -136,6 +137,7 @@ def _prepare_start(settings: Settings, kind: NodeKind) -> PreparedNode:
     try:
         with responding_to_probes(settings, tls.OPERATIONS, lambda: listeners[1]):
             kind.prepare(settings)
+        kind.wait(settings, *listeners)
     except (StoreError, MigrationError) as error:
         raise cli_supervisor.refusal_for(error) from error
     except (OSError, sqlite3.Error) as error:

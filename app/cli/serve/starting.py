@@ -4,7 +4,7 @@ import select
 import socket
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
@@ -15,28 +15,49 @@ from app.runtime.process import descendants
 from roles.node import tls
 
 _QUIET_SECONDS: Final = 20.0  # during a shorter start or failover, connections wait for the admin API
+_CONNECTIONS_MAX: Final = 64  # each has a thread; further ones wait in the backlog
 _STARTING: Final = "starting: the database and the disks are being checked; the log shows the progress"
 
 
-@contextmanager
-def responding_to_probes(settings: Settings, name: str, listener: Callable[[], socket.socket]) -> Iterator[None]:
+def responding_to_probes(
+    settings: Settings, name: str, listener: Callable[[], socket.socket]
+) -> AbstractContextManager[None]:
     """Once the block has run for _QUIET_SECONDS, respond with 200 to /health and with 503 to all other requests.
 
-    `name`: tls.ADMIN or tls.OPERATIONS. `listener` is called in another thread, and may raise CannotStart.
+    `name`: tls.ADMIN or tls.OPERATIONS. `listener`: as in `responding`.
     """
-    context = tls.certificates(settings).context if tls.is_encrypted(settings, name) else None
+    context = tls.context_of(settings, name)
+    return responding(listener, lambda client: respond_to_probe(client, context, lambda: _STARTING), _QUIET_SECONDS)
+
+
+@contextmanager
+def responding(
+    listener: Callable[[], socket.socket], respond: Callable[[socket.socket], None], quiet_s: float
+) -> Iterator[None]:
+    """Once the block has run for `quiet_s`, pass each connection to `respond`, which closes it and may raise OSError.
+
+    Both functions are called in other threads. `listener` may raise CannotStart.
+    """
     done = threading.Event()
+    slots = threading.Semaphore(_CONNECTIONS_MAX)
+
+    def serve_one(client: socket.socket) -> None:
+        with suppress(OSError):  # the client has gone or is too slow
+            respond(client)
+        slots.release()
 
     def serve() -> None:
-        if done.wait(_QUIET_SECONDS):
+        if done.wait(quiet_s):
             return
         with suppress(CannotStart):  # the start reports it
             own, poll = listener(), select.poll()
             poll.register(own, select.POLLIN)
             while not done.is_set():
-                if poll.poll(100):
-                    with suppress(OSError):  # the client has gone or is too slow
-                        respond_to_probe(own.accept()[0], context, lambda: _STARTING)
+                if poll.poll(100) and slots.acquire(timeout=0.1):
+                    try:
+                        threading.Thread(target=serve_one, args=(own.accept()[0],), daemon=True).start()
+                    except (OSError, RuntimeError):  # the client has gone, or no descriptor or thread is available
+                        slots.release()
 
     thread = threading.Thread(target=serve, name="probes", daemon=True)
     thread.start()

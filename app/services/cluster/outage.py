@@ -1,8 +1,8 @@
 """The state of a `zapfs node` cluster during an outage, and the step that ends it.
 
 Heartbeats cannot show an outage: they need a leader, and the state of the database reaches the managers only through
-gateways, which do not start without it. A manager without a leader, or without a gateway that serves, therefore probes
-the machines of the roster itself.
+gateways, which send none while they wait for it at their start. A manager without a leader, or without a gateway that
+serves, therefore probes the machines of the roster itself.
 """
 
 from collections.abc import Iterable, Iterator, Mapping

@@ -9,6 +9,7 @@ from unittest.mock import Mock
 import pytest
 from gevent.queue import Queue
 
+from app.cli.admin.client import _first_ready
 from app.cli.serve import starting, supervisor
 from app.cli.serve.probes import Probe
 from app.config.settings import Settings
@@ -35,6 +36,11 @@ def test_a_long_start_is_alive_but_not_ready(monkeypatch, tmp_path, encrypted):
         socket.create_connection(port.getsockname()).close()
         assert Probe(port.getsockname(), "/health", encrypted).reason() is None
         assert "starting" in str(Probe(port.getsockname(), "/ready", encrypted).reason())
+
+
+def test_commands_prefer_an_unready_node_to_one_that_is_starting():
+    waiting, unready = (Mock(readiness=Mock(return_value=(503, has_verdict))) for has_verdict in (False, True))
+    assert (_first_ready([waiting, unready]), _first_ready([waiting])) == (unready, waiting)
 
 
 def test_the_time_limit_counts_from_the_last_progress(monkeypatch):

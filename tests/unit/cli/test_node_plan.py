@@ -7,6 +7,7 @@ import sys
 from base64 import b64encode
 from dataclasses import replace
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -18,6 +19,7 @@ from app.cli.backup import recovery
 from app.cli.node import arguments, checks, enrolment, setup
 from app.cli.node.plan import read_plan
 from app.cli.node.restart import Restart
+from app.cli.node.supervision import NodeSupervisor
 from app.cli.serve.database_member import mark_first_start
 from app.cli.serve.role_plan import DATABASE, FILE_HOST, GATEWAY, MANAGER
 from app.config.settings import resolve_settings
@@ -51,6 +53,18 @@ def written(plan):
     for member in roles.values():
         member.write()
     return {kind: resolve_settings({}, {}, member.config) for kind, member in roles.items()}
+
+
+@pytest.mark.parametrize(("is_ready", "is_listed"), [(False, False), (False, True), (True, False)])
+def test_a_gateway_that_waits_for_former_members_is_restarted(plan, is_ready, is_listed):
+    node = NodeSupervisor(plan, None, -1, Mock())
+    gateway = node._children[GATEWAY]
+    gateway.process, gateway.is_ready = Mock(), is_ready
+    node._gateway_members = plan.roster.members if is_listed else ("former:3306",)
+    node._apply(plan)
+    for descriptor in node._wake_r, node._wake_w:
+        os.close(descriptor)
+    assert gateway.process.signal.called == (not is_ready and not is_listed)
 
 
 def test_roles_get_valid_settings_with_tls_and_the_file_host_gets_no_other_secret(plan):

@@ -9,4 +9,5 @@
     name: zapfs-{{ service_name }}
     state: restarted
     daemon_reload: true
+  timeout: "{{ 900 if service_name == 'metadata' else 0 }}" # a gateway waits indefinitely for its database
   when: service_name in service_old.stdout_lines

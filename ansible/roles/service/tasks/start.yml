@@ -6,4 +6,5 @@
     state: started
     enabled: true
     daemon_reload: true
+  timeout: "{{ 900 if service_name == 'metadata' else 0 }}" # a gateway waits indefinitely for its database
   when: service_known
