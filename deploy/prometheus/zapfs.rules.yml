@@ -443,7 +443,7 @@ groups:
           or zapfs_condition{code=~"backup_hold_ended|recovery_file_outdated|rule_stopped|directory_unchecked"}
           or zapfs_condition{code=~"directory_dn_missing|in_minio_drive|overloaded|ports_blocked|mariadb_outdated"}
           or zapfs_condition{code=~"backup_not_scheduled|backup_outdated|managers_disagree|topology_unreachable"}
-          or zapfs_condition{code=~"backup_missing|backup_shrunk|backup_lock_expiring"}
+          or zapfs_condition{code=~"backup_missing|backup_shrunk|backup_lock_expiring|database_not_backed_up"}
           or zapfs_condition{code=~"move_blocked|conversion_incomplete|duplicate_host|foreign_device|state_rolled_back"}
           or zapfs_condition{code=~"layout_degraded|mixed_releases|node_tls_mismatch|settings_differ|rotation_unfinished|gateway_down|database_disk_nearly_full"}
           or zapfs_condition{code=~"zone_tolerance_low|key_destruction_pending|replica_differs|replication_behind"}

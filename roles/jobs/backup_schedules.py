@@ -4,6 +4,7 @@ import time
 
 from app.api.admin.backups import checkpoint_endpoints, promotion_endpoints, server_backup_endpoints
 from app.backup.procedures.checkpoints import Checkpoints
+from app.backup.procedures.database_protection import DatabaseProtection
 from app.backup.procedures.drill_schedule import Drills
 from app.backup.procedures.server_backups import ServerBackups
 from app.backup.procedures.source import MetadataSource
@@ -48,6 +49,8 @@ def start_backups(
         running.run_every("server backups", every_s, scheduler.step).run_now()
         running.run_job("restore drills", BACKUP_CHECK_SECONDS, drills.step)
 
+    protection = DatabaseProtection(source.store, backups.history, settings, settings.database_backup_to, now_ms)
+
     def status() -> dict[str, object]:
         return {**safeguards.status(), **drills.status(), "disk_warning": backups.history.disk_warning()}
 
@@ -61,6 +64,7 @@ def start_backups(
         lambda: [
             *backups.conditions(),
             *backups.history.conditions(),
+            *protection.conditions(),
             *safeguards.conditions(),
             *drills.conditions(),
         ],

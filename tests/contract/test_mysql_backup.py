@@ -20,7 +20,7 @@ from app.adapters.metadata.mysql_dump import NOT_COPIED, existing_tables, query
 from app.adapters.metadata.mysql_restore import Restore
 from app.adapters.metadata.mysql_sharded_restore import open_restore
 from app.backup.procedures.database_backups import DatabaseBackupDeps, DatabaseBackups
-from app.backup.rules.database_backups import DatabaseManifest
+from app.backup.rules.database_backups import RECORD_NOTES, UNSCHEDULED_RECORD_NOTE, DatabaseManifest
 from app.backup.stores import database_archive
 from app.backup.stores.file_process import ProcessFiles
 from app.backup.stores.shard_snapshots import open_snapshot
@@ -127,6 +127,13 @@ def zapfs(tmp_path, monkeypatch, capsys) -> Iterator[Operator]:
 def gateway_of(database: str, expected: DatabaseMark):
     store = mysql.MysqlStore(sql_server.shared().url(database), 2)
     return closing(store), store.verify_against(lambda: expected, monotonic, 0)
+
+
+def test_backup_outside_the_schedule_is_recorded_apart_from_the_schedule(zapfs, tmp_path):
+    assert zapfs("backup", "--json", "--to", str(tmp_path / "other")) == 0, zapfs.output
+    with closing(mysql.MysqlStore(sql_server.shared().url(), 1)) as store:
+        ((note, document),) = store.notes_scan(RECORD_NOTES, "", 10)
+    assert (note, json.loads(document)["name"]) == (UNSCHEDULED_RECORD_NOTE, json.loads(zapfs.output)["name"])
 
 
 def test_backup_knows_every_table_of_the_schema(zapfs):

@@ -22,7 +22,7 @@ from app.adapters.metadata.mysql_restore import Restore
 from app.adapters.metadata.mysql_sharded_restore import open_restore
 from app.backup.procedures.destinations import DestinationAccess
 from app.backup.procedures.published_holds import place_of, settle_holds
-from app.backup.rules.database_backups import BackupRecord, DatabaseManifest, record_note
+from app.backup.rules.database_backups import UNSCHEDULED_RECORD_NOTE, BackupRecord, DatabaseManifest, record_note
 from app.backup.rules.manifests import copy_name
 from app.backup.rules.retention import Retention
 from app.backup.rules.schedule import Timing
@@ -109,7 +109,7 @@ class DatabaseBackups:
                 self._lease.release()
 
     def back_up(self, destination: BackupDestination) -> DatabaseManifest:
-        """Write and verify a backup. At the scheduled destination, also record the result and apply the retention."""
+        """Write and verify a backup. At the scheduled destination, also record a failure and apply the retention."""
         if is_isolated(self._deps.store):
             raise Conflict(ISOLATED)
         try:
@@ -187,7 +187,7 @@ class DatabaseBackups:
                 hold.finish()
                 repository.clear_damage(damage_report)
                 duration_ms = int((time.monotonic() - begun_s) * 1000)
-                self._save(destination, self._record_of(manifest, destination)._replace(duration_ms=duration_ms))
+                self._save_success(manifest, destination, duration_ms)
                 # After an empty or older database was accepted, the earlier backups may be the only complete ones.
                 if self._is_scheduled(destination) and read_pause(self._deps.store) is None:
                     retention = Retention(
@@ -252,11 +252,12 @@ class DatabaseBackups:
         if not self._lease.take():
             raise BackupRunning("another process is backing up the database; try again when it has finished")
 
-    def _record_of(self, manifest: DatabaseManifest, destination: BackupDestination) -> BackupRecord:
-        record = BackupRecord(manifest.name, manifest.created_ms)
+    def _save_success(self, manifest: DatabaseManifest, destination: BackupDestination, duration_ms: int) -> None:
+        record = BackupRecord(manifest.name, manifest.created_ms, duration_ms=duration_ms)
         if destination.directory and not may_be_shared(Path(destination.directory)):
-            return record._replace(node_id=self._settings.node_id or self._deps.holder, host=socket.gethostname())
-        return record
+            record = record._replace(node_id=self._settings.node_id or self._deps.holder, host=socket.gethostname())
+        name = record_note(str(destination)) if self._is_scheduled(destination) else UNSCHEDULED_RECORD_NOTE
+        self._deps.store.note_put(name, record.encode())
 
     def _is_scheduled(self, destination: BackupDestination) -> bool:
         return str(destination) == self._settings.database_backup_to

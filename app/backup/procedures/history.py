@@ -41,7 +41,7 @@ _ON_OWN_DISKS: Final = codes.NO_BACKUP(
     remedy="make the backups on a separate disk or on another server",
 )
 _DAY_MS: Final = 86_400_000
-_UNSCHEDULED_AGE_MS_MAX: Final = 8 * _DAY_MS  # allows weekly backups by cron
+UNSCHEDULED_AGE_MS_MAX: Final = 8 * _DAY_MS  # allows weekly backups by cron
 _SCHEDULED_AGE_MS_MIN: Final = 2 * _DAY_MS  # a failure is reported at once, and a first backup can take long
 
 
@@ -186,6 +186,10 @@ class BackupHistory:
         extent = "metadata" if not has_data else "partly" if is_partial else "everything"
         return {"protected": extent, "protected_at": name, "protected_ms": last_ms, **locked}
 
+    def has_backup(self) -> bool:
+        """Whether any backup is known to exist, with or without object data."""
+        return bool(self._used())
+
     def disk_warning(self) -> str:
         """The field of ServerBackupStatusShape."""
         return line_of(_ON_OWN_DISKS) if _are_on_own_disks(_with_data(self._used())) else ""
@@ -255,7 +259,7 @@ class BackupHistory:
 
     def _is_outdated(self, backup_ms: int) -> bool:
         age_ms_max = max(_SCHEDULED_AGE_MS_MIN, 2 * self._settings.server_backup_interval_s * 1000)
-        return now_ms() - backup_ms > (age_ms_max if self._settings.server_backup_to else _UNSCHEDULED_AGE_MS_MAX)
+        return now_ms() - backup_ms > (age_ms_max if self._settings.server_backup_to else UNSCHEDULED_AGE_MS_MAX)
 
     def _schedule_conditions(self, *, has_backup: bool) -> Iterator[Condition]:
         is_unscheduled_copy = not self._settings.server_backup_to and has_note(self._store, OWNER_NOTE)

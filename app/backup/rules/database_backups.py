@@ -13,6 +13,9 @@ from app.backup.rules.manifests import decode_document, encode_document
 from app.backup.rules.schedule import Timing
 from app.core.errors import Corrupt
 
+RECORD_NOTES: Final = "database-backup/"
+UNSCHEDULED_RECORD_NOTE: Final = RECORD_NOTES + "unscheduled"
+"""The BackupRecord of the last backup to any destination but the scheduled one."""
 _DURATIONS_APART: Final = 3  # InnoDB cannot purge old rows during a dump, and needs time to catch up
 _POSTPONED_MS_MAX: Final = 7 * 86_400_000
 
@@ -88,4 +91,4 @@ class BackupRecord(NamedTuple):
 
 def record_note(destination: str) -> str:
     """The name of the note with the BackupRecord of a destination."""
-    return "database-backup/" + sha256(destination.encode()).hexdigest()[:32]
+    return RECORD_NOTES + sha256(destination.encode()).hexdigest()[:32]

@@ -424,6 +424,13 @@ BACKUP_NOT_SCHEDULED: Final = ConditionKind(
     "this installation was restored from a backup, and makes no scheduled backups",
     "set server_backup_to and restart; the recovery file has the original's destination and credentials",
 )
+DATABASE_NOT_BACKED_UP: Final = ConditionKind(
+    "database_not_backed_up",
+    WARNING,
+    "the database has no backup, and the objects cannot be recovered from the data disks without it",
+    "schedule a metadata-only backup: set server_backup_to, and server_backup_metadata_only = true, on all gateways, "
+    "and restart them",
+)
 BACKUP_OUTDATED: Final = ConditionKind(
     "backup_outdated",
     WARNING,

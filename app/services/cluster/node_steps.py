@@ -21,6 +21,10 @@ _STEPS: Final = {
     codes.BACKUP_NOT_SCHEDULED: f"run the `zapfs node configure FILE` that the restore printed, or else {_SCHEDULE}",
     codes.BACKUP_OUTDATED: f"run `zapfs backup create DESTINATION`, or schedule backups with {_SCHEDULE}",
     codes.NO_BACKUP: f"run `zapfs backup create DESTINATION` with another server, or schedule backups with {_SCHEDULE}",
+    codes.DATABASE_NOT_BACKED_UP: (
+        "schedule a metadata-only backup with "
+        "`zapfs node configure --set server_backup_to=DESTINATION --set server_backup_metadata_only=true`"
+    ),
     codes.CERTIFICATE_EXPIRED: f"{_RENEW}. Also check the clock",
     codes.CERTIFICATE_EXPIRING: _RENEW,
     codes.DATABASE_DISK_NEARLY_FULL: _DATABASE_DISK,

@@ -29,6 +29,7 @@ def cluster():
         (codes.WRITES_UNCONFIRMED, False),
         (codes.DATABASE_DISK_NEARLY_FULL, True),
         (codes.NO_BACKUP, True),
+        (codes.DATABASE_NOT_BACKED_UP, True),
     ],
     ids=lambda value: getattr(value, "code", None),
 )
