@@ -36,7 +36,7 @@ def follow_next_step(machine, keys, start, lost):
     continues only its database here, which restores reads and keeps the others' way back open."""
     for_database = f"zapfs database continue-without {' '.join(one.address for one in lost)} --yes"
     command = "zapfs node continue-alone" if len(lost) > 1 else for_database
-    verdict = wait_for_verdict(machine, lambda verdict: command in str(verdict))
+    verdict = wait_for_verdict(machine, lambda verdict: command in str(verdict) and "database_stopped" in str(verdict))
     assert (verdict["state"], verdict["readable"], verdict["writable"]) == ("critical", False, False)
     assert machine.run("admin", "check").returncode == 2
     for words in ("check",), ("status",), ("cluster", "status"), ("node", "list"):
