@@ -81,7 +81,7 @@ class ProbedMachines:
         """The conditions of the gateways, which cannot serve until the machines of a stopped database are back."""
         for condition in conditions:
             is_effect = condition.code in (codes.NO_GATEWAY.code, codes.GATEWAY_UNREADY.code)
-            if is_effect and self._is_database_stopped and self._absent:
+            if is_effect and self._absent and (self._is_database_stopped or not self.has_leader):
                 yield replace(condition, remedy=f"start {_machines(self._absent)}; the gateways need the database")
             else:
                 yield condition

@@ -67,6 +67,11 @@ def test_no_operator_is_called_while_a_majority_restarts_the_database(cluster, p
     assert ("continue-without" in stopped.remedy, stopped.remedy[:4] != "wait") == (is_founder_absent,) * 2
 
 
+def test_the_gateways_need_the_missing_machines_even_before_the_last_member_has_noticed_their_loss(cluster):
+    (step,) = (one.remedy for one in probe(cluster, {}, a=SYNCED).problems if one.code == "no_gateway")
+    assert step == "start the machines b and c; the gateways need the database"
+
+
 @pytest.mark.parametrize(
     ("nodes", "readable", "code"),
     [
