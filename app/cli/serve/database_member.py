@@ -315,6 +315,8 @@ def _redundancy(report: Report) -> Iterator[str]:
         yield describe_copy(report.copied_percent)
     if report.phase is Phase.SYNCED and report.acknowledges_alone and len(report.members) > 1:
         yield "new writes are only on its disk"
+    elif report.phase is Phase.SYNCED and len(report.members) > 1 and not (report.ballot and report.ballot.members):
+        yield "a restart would need all members"
 
 
 def _other_installed(report: Report) -> str:

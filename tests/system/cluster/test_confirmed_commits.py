@@ -112,7 +112,7 @@ def test_a_last_member_writes_alone_until_the_upgrade_is_finalized_and_the_statu
     galera.start(*others)
     galera.wait_synced()
     wait_until(lambda: not alone(), describe=galera.logs)
-    assert not list(galera.root.glob("*/ballot.json"))
+    assert galera.command(writer, "members").stdout.count("a restart would need all members") == 3
 
 
 def test_a_member_of_an_earlier_release_commits_without_confirmations(galera):
