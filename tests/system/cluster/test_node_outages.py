@@ -35,7 +35,7 @@ def follow_next_step(machine, keys, start, lost):
     """Every view must first advise `start`, and then the command that gives up the machines `lost`. A single survivor
     continues only its database here, which restores reads and keeps the others' way back open."""
     for_database = f"zapfs database continue-without {' '.join(one.address for one in lost)} --yes"
-    command = "zapfs node continue-alone" if len(lost) > 1 else for_database
+    command = "zapfs node continue-alone"
     verdict = wait_for_verdict(machine, lambda verdict: command in str(verdict) and "database_stopped" in str(verdict))
     assert (verdict["state"], verdict["readable"], verdict["writable"]) == ("critical", False, False)
     assert machine.run("admin", "check").returncode == 2
@@ -57,6 +57,16 @@ def follow_next_step(machine, keys, start, lost):
         assert machine.s3(*keys).get_object(Bucket="kept", Key=key)["Body"].read() == body
 
 
+def may_any_member_be_absent(machine):
+    ballots = [one.get("ballot") for one in json.loads(machine.run("database", "members", "--json").stdout)["members"]]
+    return all(ballot and ballot["members"] and not ballot["pledges"] for ballot in ballots)
+
+
+def is_writable_without_an_operator(verdict):
+    assert "b is unreachable" in str(verdict) or "continue-without" not in str(verdict), verdict
+    return verdict["writable"]
+
+
 def assert_only_reads_work(survivor, keys):
     verdict = wait_for_verdict(survivor, lambda verdict: verdict["readable"])
     assert (verdict["state"], verdict["writable"]) == ("critical", False)
@@ -69,7 +79,7 @@ def assert_only_reads_work(survivor, keys):
 
 
 @pytest.mark.cluster
-def test_next_step_restores_reads_after_a_power_failure_and_after_the_loss_of_two_machines(tmp_path):
+def test_two_machines_serve_after_a_power_failure_and_the_next_step_restores_reads_on_one(tmp_path):
     with node_machines(tmp_path) as create:
         a, b, c = create("a", 11), create("b", 12), create("c", 13)
         a.enrol("node", "init")
@@ -82,14 +92,14 @@ def test_next_step_restores_reads_after_a_power_failure_and_after_the_loss_of_tw
         for key, body in OBJECTS.items():
             a.s3(*keys).put_object(Bucket="kept", Key=key, Body=body)
 
+        wait_until(lambda: may_any_member_be_absent(a), SECONDS_MAX, interval_s=1)
         for machine in (a, b, c):
             machine.signal_all(signal.SIGSTOP)
         for machine in (a, b, c):
             machine.kill()
         a.boot()
         b.boot()
-        follow_next_step(a, keys, "start the machine c", [c])
-        wait_for_verdict(a, lambda verdict: verdict["writable"])
+        wait_for_verdict(a, is_writable_without_an_operator)
 
         b.kill()
         follow_next_step(a, keys, "start the machines b and c", [b, c])
