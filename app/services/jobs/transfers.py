@@ -5,7 +5,7 @@ recognizes its own copy, and a move deletes its source only if that is still the
 """
 
 import json
-from contextlib import nullcontext, suppress
+from contextlib import nullcontext
 from dataclasses import replace
 from hashlib import blake2b
 
@@ -182,8 +182,11 @@ class Transfer:
             raise S3Error(
                 error.code, f"{error.message.rstrip('.')}. {_describe_kept(attributes, grants)}".strip()
             ) from None
-        with suppress(AlreadyDone):
+        confirm_reads = services.store.begin_reads()
+        try:
             self._write(call, source, bucket, key, new_object, check)
+        except AlreadyDone:
+            confirm_reads()  # a move deletes the source next
 
     def _kept(self, call: RequestContext, bucket: Bucket, source: Version) -> tuple[Attributes, tuple[acl.Grant, ...]]:
         """The attributes and grants that the copy requests. Each needs the permission to read it."""

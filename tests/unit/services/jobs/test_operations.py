@@ -1,6 +1,7 @@
 """Jobs that delete, undelete, tag, copy and move selected keys and prefixes."""
 
 from dataclasses import replace
+from unittest.mock import patch
 
 import pytest
 
@@ -216,6 +217,18 @@ def test_a_move_that_is_repeated_after_a_crash_recognizes_its_work(zapfs, target
     job_id = zapfs.submit("move", keys=("a/1", "a/2"), base="a/", to="b/", target_bucket=zapfs.bucket(target).name)
     zapfs.crash_before_save(job_id, 3)
     assert (zapfs.finish(job_id).counts, zapfs.contents(target)) == ({"moved": 2}, {"b/1": b"a/1", "b/2": b"a/2"})
+
+
+def test_a_move_deletes_no_source_whose_earlier_copy_a_restart_may_have_undone(zapfs):
+    def fail(*_):
+        raise Unavailable("the database is restarting")
+
+    before = zapfs.fill("k")
+    zapfs.before("delete_current", 1, fail)
+    job_id = zapfs.submit("move", target_bucket=zapfs.bucket("other").name)
+    with patch.object(zapfs.store, "begin_reads", lambda **_: fail), pytest.raises(AssertionError, match="not finish"):
+        zapfs.finish(job_id)
+    assert zapfs.contents() == zapfs.contents("other") == before
 
 
 def test_a_move_that_was_interrupted_between_copy_and_deletion_finishes(zapfs):
