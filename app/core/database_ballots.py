@@ -38,7 +38,7 @@ class Ballot:
     - `promised`: the member never runs an earlier generation again. `candidate`: who may found that one.
     - `pledges`: the members that may have acknowledged writes alone, with the generation.
     - `settled`: the member's disk has all such writes up to this generation.
-    - `members`: the sorted list among which all other acknowledged writes are on two disks; empty if that is unknown.
+    - `members`: the sorted names among which all other acknowledged writes are on two disks; empty if that is unknown.
     - `floor`: its rank before its last join, which a full copy destroys; None if its data was lost.
     """
 
@@ -94,11 +94,10 @@ class Ballot:
         pledges = {name: pledged for name, pledged in self.pledges.items() if pledged > generation}
         return replace(self, settled=generation, pledges=pledges)
 
-    def founding(self, fork: Fork, members: tuple[str, ...]) -> "Ballot":
+    def founding(self, fork: Fork) -> "Ballot":
         """The ballot of the candidate that has won."""
         forks = (*self.reached(fork.position), fork)[-_FORKS_MAX:]
-        founded = replace(self, forks=forks, founder=self.candidate, candidate="", members=tuple(sorted(members)))
-        return founded.settling(fork.generation)
+        return replace(self, forks=forks, founder=self.candidate, candidate="").settling(fork.generation)
 
     def joining(self, donor: "Ballot", floor: Rank | None) -> "Ballot":
         """Without a `floor` the member has no vote until it is synced, so it can rely on the donor's list."""

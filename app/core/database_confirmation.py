@@ -3,6 +3,7 @@
 Manual: docs/internals/replicated-database.md.
 """
 
+from collections.abc import Collection
 from dataclasses import replace
 from typing import Final
 
@@ -26,24 +27,34 @@ def is_unconfirmed(own: Report, cluster_size: int, latest: Reports) -> bool:
     return needs_second_disk and _lacks_second_disk(own, cluster_size, latest)
 
 
-def ballot_after_flush(own: Report, cluster_size: int, latest: Reports) -> Ballot | None:
+def may_confirm(own: Report, latest: Reports) -> bool:
+    """Whether a member that has caught up may admit gateways. A new one must not while a majority of the recorded list
+    could restart without it, so it waits until two members have noticed it."""
+    peers = _synced_peers(own, latest)
+    if own.ballot is None or own.acknowledges_alone or any(one.acknowledges_alone for one in peers):
+        return True
+    lists = [one.ballot.members if one.ballot else () for one in peers]
+    return any(own.name in members for members in lists) or lists.count(()) >= min(2, len(own.members) - 1)
+
+
+def ballot_after_flush(own: Report, cluster_size: int, in_cluster: Collection[str], latest: Reports) -> Ballot | None:
     """The ballot that a synced member may store once it has flushed the writes up to its position."""
     ballot, members = own.ballot, tuple(sorted(own.members))
     everyone = [own, *(one for one in _synced_peers(own, latest) if tuple(sorted(one.members)) == members)]
     is_whole = len(everyone) == len(members) == cluster_size
-    if is_whole and len(members) < _MEMBERS_MIN:
+    if is_whole and len(members) < _MEMBERS_MIN and all(not one.ballot or not one.ballot.members for one in everyone):
         return None
     if ballot is None:
-        is_due = is_whole and all(one.is_finalized for one in everyone)
+        is_due = is_whole and len(members) >= _MEMBERS_MIN and all(one.is_finalized for one in everyone)
         return Ballot.first(own.lineage.database_id, own.lineage.generation, own.lineage.branch) if is_due else None
-    sealed = [
-        one.ballot for one in everyone if one.ballot and not one.acknowledges_alone and one.position <= own.position
-    ]
+    if is_whole and len(members) < _MEMBERS_MIN:
+        return replace(ballot, members=())
+    sealed = [one for one in everyone if one.ballot and not one.acknowledges_alone and one.position <= own.position]
     if is_whole and len(sealed) == len(members):
         return replace(ballot.settling(own.lineage.generation), members=members)
-    if any(other.settled == own.lineage.generation for other in sealed):
+    if any(one.ballot and one.ballot.settled == own.lineage.generation for one in sealed):
         ballot = ballot.settling(own.lineage.generation)
-    return ballot if ballot.members == members else replace(ballot, members=())
+    return ballot if set(in_cluster) <= set(ballot.members) else replace(ballot, members=())
 
 
 def _synced_peers(own: Report, latest: Reports) -> list[Report]:

@@ -28,6 +28,7 @@ from app.core.mariadb_versions import series
 
 ABSENT_SECONDS: Final = 20.0  # before a restart without a member; longer than SQL_READ_LEASE_SECONDS
 _TURN_SECONDS: Final = 3.0  # for a member that is earlier in the order to begin its join
+_STALLED_COPY_SECONDS: Final = 300.0  # without progress, before the next member no longer waits for it
 
 
 def next_step(
@@ -56,28 +57,34 @@ def next_step(
         return _wait_for(lacking, own, latest)
     if best.name != own.name:
         return _vote(waiting[own.name], best, latest)
-    if len(waiting) < len(own.members) and waited_s < ABSENT_SECONDS and not without:
+    is_anyone_absent = not waiting.keys() >= {*own.members, *(own.ballot.members if own.ballot else ())}
+    if is_anyone_absent and waited_s < ABSENT_SECONDS and not without:
         return wait(f"a majority is waiting, and restarts the database by itself after {ABSENT_SECONDS:.0f} s")
     return _stand(best, waiting, latest, without)
 
 
-def situation(latest: Reports) -> set[str]:
-    """Changes when a member that can vote has restarted, and when a member becomes synced."""
-    waiting = (one.token for one in latest.values() if one.phase is Phase.WAITING and _with_ballot(one).rank)
-    return {*waiting, *(one.name for one in latest.values() if one.phase is Phase.SYNCED)}
+def situation(latest: Reports) -> set[object]:
+    """Changes when a member that can vote has restarted, when one becomes synced, and when a copy advances."""
+    reports = latest.values()
+    found: set[object] = {one.name for one in reports if one.phase is Phase.SYNCED}
+    found |= {(one.name, one.copied_percent) for one in reports if one.phase is Phase.JOINING and found}
+    return found | {one.token for one in reports if one.phase is Phase.WAITING and _with_ballot(one).rank}
 
 
 def restarts_by_itself(latest: Reports) -> bool:
     """For the status: whether the responding members are expected to restart a stopped database without the others."""
     voters = [one for one in latest.values() if one.ballot and (one.rank or one.phase is not Phase.WAITING)]
-    return bool(voters) and _can_spare(set(voters[0].members) - {one.name for one in voters}, voters)
+    return any(_have_all_writes(one, voters) for one in voters)
 
 
-def is_spare(own: MemberLineage, join: MemberDecision) -> bool:
-    """Whether the cluster has all acknowledged writes of this lineage, because no operator has given any up."""
-    is_ancestor = join.ballot is not None and any(fork.branch == own.branch for fork in join.ballot.forks)
-    is_elected = is_ancestor and join.lineage.generation - own.generation < FORCED_GENERATIONS
-    return is_elected or own.branch == join.lineage.branch
+def loses_nothing(own: Report, start: MemberDecision) -> bool:
+    """Whether the cluster that a member starts or joins has all the acknowledged writes that this one has ever had."""
+    generation, branch = own.lineage.generation, own.lineage.branch
+    if own.ballot and not branch:
+        generation, _, branch = own.ballot.forks[-1]
+    is_ancestor = start.ballot is not None and any(fork.branch == branch for fork in start.ballot.forks)
+    is_elected = is_ancestor and start.lineage.generation - generation < FORCED_GENERATIONS
+    return is_elected or branch == start.lineage.branch
 
 
 def _with_ballot(report: Report) -> Report:
@@ -106,18 +113,20 @@ def _lacking(best: Report, voters: Collection[Report], waiting: Reports, without
         if (one.data is Data.INCOMPLETE and (without or not one.rank))
         or (one.data is Data.EMPTY and best.lineage.is_alone)
     }
-    if unknown <= unfilled or (not without and _can_spare(unknown, behind)):
+    if unknown <= unfilled or (not without and _have_all_writes(best, behind)):
         return []
     return sorted(unknown - unfilled)
 
 
-def _can_spare(absent: Collection[str], voters: Collection[Report]) -> bool:
-    """Whether each acknowledged write is on the disk of one of `voters`."""
-    ballots = [one.ballot for one in voters if one.ballot and one.ballot.members == tuple(sorted(one.members))]
-    if len(absent) > 1 or len(ballots) < len(voters) or len(voters) <= len(absent):
+def _have_all_writes(best: Report, voters: Collection[Report]) -> bool:
+    """Whether each acknowledged write is on the disk of one of `voters`, by the list that `best` has recorded."""
+    members = best.ballot.members if best.ballot else ()
+    ballots = {one.name: one.ballot for one in voters if one.ballot and one.ballot.members == members}
+    absent = set(members) - ballots.keys()
+    if len(absent) > 1 or len(members) <= 2 * len(absent):
         return False
-    settled = max(ballot.settled for ballot in ballots)
-    return all(ballot.pledges.get(name, -1) <= settled for ballot in ballots for name in absent)
+    settled = max(ballot.settled for ballot in ballots.values())
+    return all(name in ballots or at <= settled for one in ballots.values() for name, at in one.pledges.items())
 
 
 def _wait_for(lacking: Collection[str], own: Report, latest: Reports) -> MemberDecision:
@@ -173,23 +182,22 @@ def _stand(own: Report, waiting: Reports, latest: Reports, without: Collection[s
     is_alone = bool(without) or own.lineage.is_alone
     lineage = MemberLineage(ballot.database_id, own.token, ballot.promised, parent, own.position, is_alone)
     reason = "an operator continues without other members" if without else "this member is the most advanced"
-    founded = ballot.founding(Fork(ballot.promised, own.position, own.token), own.members)
+    founded = ballot.founding(Fork(ballot.promised, own.position, own.token))
     return MemberDecision(Action.BOOTSTRAP, reason, lineage, founded)
 
 
 def _delay_join(own: Report, donor: Report, latest: Reports, waited_s: float) -> MemberDecision | None:
-    """A member without a ballot may have forgotten a promise, and a new one must not confirm writes while a majority of
-    the former list could restart. Any two other members rule out both. Members then copy one at a time."""
-    assert donor.ballot is not None
+    """A member without a ballot may have forgotten a promise, of which any two others with data would know. Members
+    then copy one at a time."""
     others = [report for report in latest.values() if report.name != own.name]
-    is_known = own.ballot and own.ballot.database_id == donor.ballot.database_id and own.name in donor.ballot.members
-    listing = {report.name for report in others if own.name in report.members}
-    if not (is_known or donor.acknowledges_alone or len(listing) >= min(2, len(own.members) - 1)):
-        names = ", ".join(name for name in own.members if name != own.name and name not in listing)
-        return wait(f"it joins when {names} responds and has this member in its database_members")
+    is_known = own.ballot and own.ballot.database_id == donor.lineage.database_id
+    holders = {report.name for report in others if report.data is Data.INTACT}
+    if not (is_known or donor.acknowledges_alone or len(holders) >= min(2, len(own.members) - 1)):
+        names = " or ".join(name for name in own.members if name != own.name and name not in holders)
+        return wait(f"it joins when {names} responds, which may know of a later restart")
     copying = [one.name for one in others if one.phase is Phase.JOINING and not one.is_operational]
     ahead = sorted(one.name for one in others if one.phase is Phase.WAITING and _order(one) < _order(own))
-    if copying or waited_s < _TURN_SECONDS * len(ahead):
+    if waited_s < (_STALLED_COPY_SECONDS if copying else _TURN_SECONDS * len(ahead)):
         return MemberDecision(Action.QUEUE, f"members copy one at a time, and {(copying or ahead)[0]} is first")
     return None
 

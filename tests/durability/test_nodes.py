@@ -29,6 +29,7 @@ from app.core.database_ballots import Ballot
 from app.core.database_members import MemberLineage
 from app.core.errors import Unavailable
 from app.operations.database.gateway_database import RememberedMark
+from app.operations.database.member_copies import SetAsideCopies
 from app.operations.node import shared_files
 from app.operations.node.data_dir import DataDir
 from app.operations.node.node_directory import NodeDirectory
@@ -212,6 +213,14 @@ def test_data_of_a_database_member_is_set_aside(durable, member, monkeypatch, is
     with durable("MemberDirectory.set_aside", apart=[("set-aside", "mysql")] if is_other_disk else []):
         target = member.set_aside("old")
     assert ((target / "zapfs/chunk.ibd").read_text(), os.listdir(member.data)) == ("zapfs/chunk.ibd", [])
+
+
+def test_a_spare_copy_becomes_one_to_keep(durable, member):
+    receive_tables(member.data)
+    member.set_aside("old-spare")
+    with durable("SetAsideCopies.keep_spares"):
+        SetAsideCopies(member, Mock()).keep_spares()
+    assert os.listdir(member.root / "set-aside") == ["old"]
 
 
 def test_volume_of_a_database_container_is_converted(durable, tmp_path, monkeypatch):

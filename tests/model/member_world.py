@@ -59,6 +59,9 @@ class Disk:
         self.destroy()
         self._pause(0)
 
+    def keep_spares(self):
+        self.set_aside = [False] * len(self.set_aside)
+
     def destroy(self):
         self.writes, self.marker = [], None
 
@@ -164,7 +167,8 @@ class Member:
         run = self.run
         if not run.is_caught_up:
             return None
-        return ServerStatus(run.is_primary, run.is_primary, run.received, len(run.branch.view))
+        names = tuple(one.member.name for one in run.branch.view)
+        return ServerStatus(run.is_primary, run.is_primary, run.received, len(names), names)
 
     def exit_code(self):
         return None if self.run else 1

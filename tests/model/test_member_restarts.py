@@ -187,7 +187,7 @@ def test_a_pledge_lasts_until_the_founder_needs_confirmations_and_its_writes_hav
     world.run_for(5)
     founder, own, _ = (member.report for member in world.members.values())
     own = replace(own, ballot=replace(own.ballot, settled=-1, pledges={founder.name: 0}))
-    assert (not ballot_after_flush(own, 2, {founder.name: replace(founder, **changes)}).pledges) == ends
+    assert (not ballot_after_flush(own, 2, NAMES[:2], {founder.name: replace(founder, **changes)}).pledges) == ends
 
 
 def test_a_promise_is_on_the_disk_before_it_is_reported(world):
@@ -321,20 +321,76 @@ def add_member(world, name, members):
     return added
 
 
-def test_a_replacement_joins_only_when_the_former_list_has_no_majority(world):
+def restart_with(world, member, members):
+    shut_down(world, member)
+    member.members = members
+    member.boot()
+
+
+@pytest.mark.parametrize("is_dead", [False, True])
+def test_a_replacement_joins_before_the_others_list_it_and_the_database_keeps_running(world, is_dead):
     a, b, c = world.members.values()
+    if is_dead:
+        c.cut_power()
+    d = add_member(world, "d:1", ("a:1", "b:1", "d:1"))
+    world.run_until(lambda: d in world.synced())
+    for member in (a, b):
+        restart_with(world, member, d.members)
+        world.run_until(lambda member=member: member in world.synced())
     c.cut_power()
-    a.members = ("a:1", "b:1", "d:1")
-    d = add_member(world, "d:1", a.members)
-    assert "it joins when b:1" in waits(world, d)
-    assert a.disk.ballot.members == ()
-    b.members = a.members
-    assert_serves(world)
+    world.run_until(lambda: all(one.disk.ballot.members == d.members for one in (a, b, d)))
+    assert len(world.branches) == 1
     cut_power(a, b, d)
     boot(b, c)
     waits(world, b, c)
     d.boot()
     world.run_until(lambda: len(world.synced()) == 2)
+
+
+def test_new_members_confirm_nothing_while_a_majority_of_the_former_list_could_restart(world, monkeypatch):
+    a, b, c = world.members.values()
+    for member in (b, c):
+        monkeypatch.setattr(member.disk, "write_ballot", Mock(side_effect=OSError("No space left on device")))
+    added = [add_member(world, name, (*NAMES, "d:1", "e:1")) for name in ("d:1", "e:1")]
+    world.run_for(1000)
+    assert [(one.run.is_caught_up, one.run.is_admitted) for one in added] == [(True, False)] * 2
+    assert a.disk.ballot.members == ()
+
+
+def test_the_former_list_cannot_restart_from_two_once_new_members_confirm(world):
+    a, b, c = world.members.values()
+    d = add_member(world, "d:1", (*NAMES, "d:1"))
+    world.run_until(lambda: d in world.synced(), 30)
+    b.has_slow_disk = c.has_slow_disk = True
+    world.run_for(10)
+    cut_power(a, b, c, d)
+    boot(b, c)
+    assert f"{a.name} did not respond" in waits(world, b, c)
+
+
+def test_two_members_restart_with_a_list_whose_new_member_has_not_appeared(world):
+    a, b, c = world.members.values()
+    c.cut_power()
+    world.run_for(10)
+    for member in (a, b):
+        restart_with(world, member, ("a:1", "b:1", "d:1"))
+        world.run_for(60)
+    assert_serves(world)
+
+
+def test_a_copy_that_hangs_does_not_keep_the_next_member_out(world):
+    _, copier, queued = begin_full_copy(world)
+    copier.run.copy_ticks = 10**9
+    world.run_until(lambda: queued in world.synced(), 400)
+
+
+def test_spare_copies_are_kept_once_an_operator_has_given_up_writes(world):
+    a, b, c = world.members.values()
+    a.disk.set_aside = [True]
+    cut_power(a, b, c)
+    a.boot()
+    world.run_until(lambda: a.supervisor.respond([b.name, c.name]).phase is Phase.SYNCED)
+    assert a.disk.set_aside == [False]
 
 
 def test_a_database_shrinks_to_one_member_and_grows_again(world):

@@ -128,12 +128,17 @@ class MemberDirectory:
         """Whether the next transfer would delete anything but the logs and markers of the last one."""
         return not all(any(map(entry.match, _TRANSFER_FILES)) for entry in self._entries())
 
+    def has_marker(self) -> bool:
+        """It is the last file to be set aside, and a transfer never brings one."""
+        return self._marker.exists()
+
     def set_aside(self, name: str) -> Path:
         """Move the data into a new directory, and return that."""
         self.begin_copy()
         target = self.root / FOLDER / name
         target.mkdir(mode=0o700, parents=True)
-        copied = [entry for entry in self._entries() if not rename_or_copy(entry, target / entry.name)]
+        entries = sorted(self._entries(), key=self._marker.__eq__)  # see `has_marker`
+        copied = [entry for entry in entries if not rename_or_copy(entry, target / entry.name)]
         sync_file_system(target)
         for entry in copied:
             delete(entry)

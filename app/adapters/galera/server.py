@@ -42,7 +42,8 @@ _QUERY_SECONDS_MAX: Final = 5
 _POLL_SECONDS: Final = 0.1
 _STATUS: Final = (
     "SHOW GLOBAL STATUS WHERE Variable_name IN "
-    "('wsrep_ready', 'wsrep_cluster_status', 'wsrep_local_state', 'wsrep_last_committed', 'wsrep_cluster_size')"
+    "('wsrep_ready', 'wsrep_cluster_status', 'wsrep_local_state', 'wsrep_last_committed', 'wsrep_cluster_size', "
+    "'wsrep_incoming_addresses')"
 )
 _WRITER: Final = f"SET STATEMENT lock_wait_timeout = 0 FOR {LAST_ROW.format('zapfs.writer_fence')}"
 _CAUGHT_UP: Final = ("2", "4")  # donor, synced
@@ -65,6 +66,7 @@ class ServerStatus(NamedTuple):
     is_caught_up: bool
     position: int
     cluster_size: int
+    in_cluster: tuple[str, ...] = ()  # the names of the members; one that has just joined can be missing
 
 
 class AdministratorSession:
@@ -203,7 +205,8 @@ class MemberServer:
         has_majority = found.get("wsrep_cluster_status") == "Primary"
         is_caught_up = has_majority and found["wsrep_ready"] == "ON" and found["wsrep_local_state"] in _CAUGHT_UP
         position = int(found.get("wsrep_last_committed", -1))
-        return ServerStatus(has_majority, is_caught_up, position, int(found.get("wsrep_cluster_size", 0)))
+        names = tuple(name for name in found.get("wsrep_incoming_addresses", "").split(",") if ":" in name)
+        return ServerStatus(has_majority, is_caught_up, position, int(found.get("wsrep_cluster_size", 0)), names)
 
     def set_alone(self, *, is_alone: bool) -> None:
         """Tell the gateways whether a commit needs no second disk. Raises Unavailable."""

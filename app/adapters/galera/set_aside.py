@@ -11,7 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from app.core.health.database_space import member_space
+from app.core.health.database_space import DatabaseSpace, member_space
 
 FOLDER: Final = "set-aside"
 SPARE_SUFFIX: Final = "-spare"
@@ -26,18 +26,24 @@ def size_of(files: Iterable[Path]) -> int:
     return total
 
 
-def has_room(directory: Path, size: int) -> bool:
-    """Whether its disk has ample space left after `size` more bytes."""
+def space_after(directory: Path, size: int) -> DatabaseSpace:
+    """Of its disk, with `size` more bytes."""
     disk = shutil.disk_usage(directory)
-    return member_space(disk.free - size, disk.total).is_ample
+    return member_space(disk.free - size, disk.total)
 
 
-def delete_spares(root: Path) -> list[Path]:
-    """Returns their paths. Raises OSError."""
-    spares = sorted((root / FOLDER).glob(f"*{SPARE_SUFFIX}"))
-    for spare in spares:
-        shutil.rmtree(spare)
-    return spares
+def spares(root: Path) -> list[Path]:
+    return sorted((root / FOLDER).glob(f"*{SPARE_SUFFIX}"))
+
+
+def can_rename(source: Path, target: Path) -> bool:
+    """Between two directories. Linux refuses a rename between mounts of one disk, before it looks for the file."""
+    try:
+        (source / ".absent").rename(target / ".absent")
+    except OSError as error:
+        if error.errno == errno.EXDEV:
+            return False
+    return source.stat().st_dev == target.stat().st_dev
 
 
 def rename_or_copy(source: Path, target: Path) -> bool:

@@ -353,7 +353,8 @@ def _continue_without(given: argparse.Namespace, settings: Settings, identity: T
         )
     print_line(
         f"Writes that only {', '.join(without)} had will be lost. Make sure that these members are stopped and not "
-        "merely unreachable: otherwise two databases accept writes."
+        "merely unreachable: otherwise two databases accept writes. Start them again only one at a time, while this "
+        "database runs, because two can restart their old data by themselves."
     )
     if not given.yes:
         raise CannotStart("nothing was changed; repeat the command with --yes to continue")

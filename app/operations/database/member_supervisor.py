@@ -17,7 +17,7 @@ from app.adapters.galera import programs
 from app.adapters.galera.directory import MemberDirectory
 from app.adapters.galera.disk_probe import DiskProbe
 from app.adapters.galera.peers import Peers
-from app.adapters.galera.server import NO_HISTORY, GaleraPosition, MemberServer
+from app.adapters.galera.server import NO_HISTORY, GaleraPosition, MemberServer, ServerStatus
 from app.adapters.galera.system_tables import upgrade_system_tables
 from app.core.callbacks import always_false, empty_dict
 from app.core.database_ballots import Ballot
@@ -26,8 +26,9 @@ from app.core.database_confirmation import (
     acknowledges_alone,
     ballot_after_flush,
     is_unconfirmed,
+    may_confirm,
 )
-from app.core.database_majority import is_spare, next_step, situation
+from app.core.database_majority import loses_nothing, next_step, situation
 from app.core.database_members import (
     ANY_DONOR,
     DISK_HANG_SECONDS,
@@ -92,7 +93,7 @@ class MemberSupervisor:
         self._log = log
         self._order: tuple[Sequence[str], float] = (), 0.0
         self._position = GaleraPosition()
-        self._cluster_size = 0
+        self._status = ServerStatus(False, False, -1, 0)  # when the server was last caught up
         self._confirmable_at = 0.0  # when its commits could last be acknowledged
         self._is_alone = False  # as the gateways see it; the report follows together with the next position
         self._failed_starts = 0
@@ -163,7 +164,6 @@ class MemberSupervisor:
 
     def _check_data(self) -> None:
         free_space_for_start(DataDir(self._directory.root))
-        self._copies.release_space()
         self._measure_disk()
         self._publish(Phase.CHECKING, "reading the position", version=programs.installed_version())
         data, lineage = self._directory.examine()
@@ -193,7 +193,7 @@ class MemberSupervisor:
         """None if the data must be checked again, because an operator may have changed it, or MariaDB."""
         earlier: Reports = {}
         began, files = time.monotonic(), self._directory.examine()
-        seen: set[str] = set()
+        seen: set[object] = set()
         seen_at = began
         while not self.stopping.is_set():
             self._measure_disk()
@@ -226,6 +226,8 @@ class MemberSupervisor:
         self._is_alone = is_bootstrap
         phase = Phase.BOOTSTRAPPING if is_bootstrap else Phase.JOINING
         self._publish(phase, detail, lineage=lineage, acknowledges_alone=is_bootstrap)
+        if not loses_nothing(before, decision):
+            self._copies.keep_spares()
         if is_bootstrap:
             self._store_ballot(decision.ballot)
             self._prepare_bootstrap(before, lineage)
@@ -266,11 +268,12 @@ class MemberSupervisor:
         if before.ballot:  # the floor before the data is moved, and the new branch only afterwards
             self._store_ballot(replace(before.ballot, floor=before.rank))
         if decision.action is Action.SET_ASIDE:
-            self._copies.add(decision.reason, is_spare=is_spare(before.lineage, decision))
+            self._copies.add(decision.reason, is_spare=loses_nothing(before, decision))
         elif before.data is Data.INCOMPLETE:
             self._directory.discard_transfer()
-            if self._directory.has_files():
-                self._copies.add("the directory has files from an interrupted copy", is_spare=True)
+            if self._directory.has_files():  # with the marker, they are the rest of data that was being set aside
+                reason = "the directory has files from an interrupted copy"
+                self._copies.add(reason, is_spare=not self._directory.has_marker())
         if (
             before.data is not Data.INTACT
             or decision.action is Action.SET_ASIDE
@@ -323,25 +326,12 @@ class MemberSupervisor:
         if self._report.phase is Phase.SYNCED:
             self._follow_confirmers(latest)
         status = self._server.status()
-        if status is not None and status.is_caught_up:
-            self._cluster_size = status.cluster_size
-            self._server.publish_space(disk)
-            self._follow_requirement()
-            own: dict[str, Any] = {"acknowledges_alone": self._is_alone, "table_bytes": self._directory.table_bytes()}
-            own["is_writer"], own["is_finalized"] = self._server.fence()
-            with warn_on_error("spare copies not deleted", OSError):
-                self._copies.release_space()
-            if not is_admitted:
-                self._directory.complete(lineage)
-                self._upgrade_failure = self._upgrade_system_tables()
-                self._server.set_alone(is_alone=self._is_alone)
-                self._server.admit_writes()
-                self._failed_starts = 0
-            own["is_operational"] = True
-            own["position"] = status.position
-            self._publish(Phase.SYNCED, self._upgrade_failure, data=Data.INTACT, lineage=lineage, **own)
-            return True
-        if status is not None and status.has_majority:
+        if status is not None and status.is_caught_up and not (is_admitted or may_confirm(self._report, latest)):
+            self._publish(Phase.JOINING, "it waits until two synced members have noticed it", copied_percent=100)
+        elif status is not None and status.is_caught_up:
+            self._serve(lineage, status, disk, is_admitted=is_admitted)
+            is_admitted = True
+        elif status is not None and status.has_majority:
             if is_admitted:
                 self._publish(Phase.JOINING, "catching up", is_operational=True)
         elif is_admitted or status is not None:
@@ -352,9 +342,26 @@ class MemberSupervisor:
             self._report = replace(self._report, copied_percent=max(int(percent), self._report.copied_percent or 0))
         return is_admitted
 
+    def _serve(self, lineage: MemberLineage, status: ServerStatus, disk: DatabaseSpace, *, is_admitted: bool) -> None:
+        self._status = status
+        self._server.publish_space(disk)
+        self._follow_requirement()
+        own: dict[str, Any] = {"acknowledges_alone": self._is_alone, "table_bytes": self._directory.table_bytes()}
+        own["is_writer"], own["is_finalized"] = self._server.fence()
+        if not is_admitted:
+            self._directory.complete(lineage)
+            self._upgrade_failure = self._upgrade_system_tables()
+            self._server.set_alone(is_alone=self._is_alone)
+            self._server.admit_writes()
+            self._failed_starts = 0
+        own |= {"is_operational": True, "position": status.position}
+        self._publish(Phase.SYNCED, self._upgrade_failure, data=Data.INTACT, lineage=lineage, **own)
+        with warn_on_error("spare copies not deleted", OSError):
+            self._copies.release_space()
+
     def _follow_confirmers(self, latest: Reports) -> None:
         """Tell the gateways whether they must have commits confirmed."""
-        is_alone = acknowledges_alone(self._report, self._cluster_size, latest)
+        is_alone = acknowledges_alone(self._report, self._status.cluster_size, latest)
         if is_alone and not self._is_alone:
             self._log("info", "database member alone", "no other member is synced, so new writes are on one disk")
         self._is_alone |= is_alone  # a statement that fails may still take effect
@@ -364,15 +371,16 @@ class MemberSupervisor:
 
     def _follow_ballot(self, latest: Reports) -> str:
         """Returns why the member must stop, if it must."""
-        own = self._report
-        if own.phase is Phase.SYNCED and (ballot := ballot_after_flush(own, self._cluster_size, latest)) != own.ballot:
+        own, size = self._report, self._status.cluster_size
+        ballot = ballot_after_flush(own, size, self._status.in_cluster, latest)
+        if own.phase is Phase.SYNCED and ballot != own.ballot:
             with warn_on_error("the ballot is not updated", Unavailable, OSError):
                 self._server.flush_received()
                 self._store_ballot(ballot)
-        if not is_unconfirmed(self._report, self._cluster_size, latest):
+        if not is_unconfirmed(self._report, size, latest):
             self._confirmable_at = time.monotonic()
         is_overdue = time.monotonic() - self._confirmable_at >= UNCONFIRMED_SECONDS
-        return "no other member can confirm its writes; any two members restart the database" if is_overdue else ""
+        return "no other member can confirm its writes" if is_overdue else ""
 
     def _follow_requirement(self) -> None:
         with warn_on_error("the requirement of client certificates is not applied", Unavailable, OSError):

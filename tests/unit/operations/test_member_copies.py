@@ -1,12 +1,15 @@
 """The former data of a database member cannot fill its disks, and only spare copies are deleted."""
 
+import errno
+import os
 import shutil
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
 from app.adapters.galera.directory import MemberDirectory
-from app.core.database_members import Data
+from app.core.database_members import Data, MemberLineage
 from app.core.limits import GIB
 from app.operations.database.member_copies import SetAsideCopies
 
@@ -48,18 +51,35 @@ def test_the_spare_copy_is_deleted_only_when_the_disk_is_nearly_full(member):
 
 
 def test_a_full_copy_begins_only_if_it_fits_beside_the_files_that_an_operator_must_delete(member):
-    member.copies.make_room(70 * GIB)
+    member.copies.make_room(78 * GIB)
     assert member.kept() == [OLD[0]]
     with pytest.raises(OSError, match="no room for a copy of 81920 MiB; move or delete the former data"):
         member.copies.make_room(80 * GIB)
     assert member.kept() == [OLD[0]]
 
 
-def test_data_of_another_disk_is_not_copied_to_a_full_one(member, monkeypatch):
-    monkeypatch.setattr(SetAsideCopies, "_is_one_disk", lambda _: False)
+def test_data_of_another_mount_is_not_copied_to_a_full_one(member, monkeypatch):
+    monkeypatch.setattr(os, "rename", Mock(side_effect=OSError(errno.EXDEV, "Invalid cross-device link")))
     member.room = 11
     with pytest.raises(OSError, match="has no room"):
         member.copies.add("given up", is_spare=False)
     assert member.directory.examine()[0] is Data.SINGLE
     member.copies.add("outdated", is_spare=True)
     assert (member.kept(), member.directory.examine()[0]) == ([OLD[0]], Data.INCOMPLETE)
+
+
+@pytest.mark.parametrize("renames", range(1, 4))
+def test_the_rest_of_data_that_was_being_set_aside_is_recognized(member, monkeypatch, renames):
+    def rename(source, target, real=os.rename):
+        if len(done) == renames:
+            raise OSError("power failure")
+        done.append(real(source, target))
+
+    directory, done = member.directory, []
+    for name in ("a.ibd", "zz.ibd"):
+        (directory.data / name).touch()
+    directory.complete(MemberLineage())
+    monkeypatch.setattr(os, "rename", rename)
+    with pytest.raises(OSError, match="power failure"):
+        directory.set_aside("now")
+    assert directory.has_marker()
