@@ -3,6 +3,7 @@
 from collections.abc import Callable
 from contextlib import suppress
 
+from app.core.callbacks import do_nothing
 from app.core.errors import Conflict, Missing
 from app.core.model import Bucket, BucketId, Usage
 from app.ports.metadata import MetadataStore
@@ -18,6 +19,10 @@ class RehearsedBuckets:
         self._names: dict[BucketId, str] = {}
         self._created = 0
         self._notes: dict[str, bytes | None] = {}
+
+    def begin_reads(self) -> Callable[[], None]:
+        """See MetadataStore. Nothing irreversible rests on a rehearsal."""
+        return do_nothing
 
     def bucket_get(self, name: str) -> Bucket:
         """See MetadataStore."""
