@@ -1,4 +1,4 @@
-"""One short seed of faults of the replicated database. `python -m tests.chaos.database` runs long ones."""
+"""Short seeds of faults of the replicated database. `python -m tests.chaos.database` runs long ones."""
 
 import subprocess
 import sys
@@ -7,12 +7,21 @@ import pytest
 
 from tests.support.server import ROOT, clean_environment
 
+pytestmark = [pytest.mark.cluster, pytest.mark.timeout(1200)]
 
-@pytest.mark.cluster
-@pytest.mark.timeout(900)
-def test_no_acknowledged_write_is_lost_with_the_writer_or_with_the_power_of_all_members():
-    faults = ["--only", "isolate", "--only", "power-cut-of-all", "--rounds", "2"]
-    command = [sys.executable, "-m", "tests.chaos.database", *faults, "--pause-max", "inf"]
-    done = subprocess.run(command, cwd=ROOT, env=clean_environment(), capture_output=True, text=True, timeout=880)
+
+def survives(*faults):
+    options = ["--only", *faults, "--rounds", str(len(faults)), "--pause-max", "inf"]
+    command = [sys.executable, "-m", "tests.chaos.database", *options]
+    done = subprocess.run(command, cwd=ROOT, env=clean_environment(), capture_output=True, text=True, timeout=1180)
     assert done.returncode == 0, done.stdout + done.stderr
-    assert all(text in done.stdout for text in ("isolate: 1,", "power-cut-of-all: 1,", "nothing lost")), done.stdout
+    assert all(f"{fault}: 1," in done.stdout for fault in faults), done.stdout
+
+
+def test_no_acknowledged_write_is_lost_if_the_writer_is_isolated_or_stays_off_after_a_power_cut():
+    survives("isolate", "absent-writer")
+
+
+@pytest.mark.outside_gate
+def test_any_two_members_restart_the_database_and_lose_nothing():
+    survives("absent-follower-1", "away-and-reset", "shutdown-without-last", "cut-during-copy", "cut-during-gc")

@@ -2,8 +2,13 @@
 
 import random
 import time
+from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 
+from app.cli.admin.client import AdminClient, AdminCredentials, RequestRefused
+from app.cli.serve.role_plan import GATEWAY
+from tests.chaos.cluster.under_test import ClusterUnderTest
 from tests.chaos.cluster.workload import Client, Scene
 from tests.support.wire.connection import Answer
 
@@ -54,15 +59,56 @@ class SharingClient(Client):
         return response.body
 
 
+class DeletingClient(Client):
+    """Produces garbage without a pause: it writes objects with chunks of their own, and deletes the oldest."""
+
+    def __init__(self, scene: Scene, name: str, seed: int) -> None:
+        super().__init__(scene, name, seed)
+        self._targets: deque[str] = deque()
+
+    def _moves(self) -> list[tuple[Callable[[str], None], int]]:
+        return [(self._replace_oldest, 1)]
+
+    def _replace_oldest(self, _: str) -> None:
+        self._targets.append(f"/{self.scene.bucket}-ledger/garbage/{self.name}.{self._next()}")
+        self._call("PUT", self._targets[-1], self.dice.randbytes(len(SHARED[0])))
+        if len(self._targets) > 5:
+            self._call("DELETE", self._targets.popleft())
+
+
+class CollectingClient(Client):
+    """Repeats the request of `zapfs admin gc run`, on each gateway, because only the one with the lease collects.
+
+    `removed`: the blobs that those runs have deleted.
+    """
+
+    def __init__(self, scene: Scene, cluster: ClusterUnderTest) -> None:
+        super().__init__(scene, "collector", 0)
+        plan = cluster.cluster.plan
+        root = AdminCredentials(plan.access_key, plan.secret_key)
+        urls = (f"http://{gateway.settings['ops_bind']}" for gateway in plan.of_kind(GATEWAY))
+        self._admins = [AdminClient(url, root, "us-east-1") for url in urls]
+        self.removed = 0
+
+    def _moves(self) -> list[tuple[Callable[[str], None], int]]:
+        return [(self._collect, 1)]
+
+    def _collect(self, _: str) -> None:
+        with suppress(RequestRefused):
+            self.removed += self.dice.choice(self._admins).request("POST", "/v1/gc")["blobs_removed"]
+
+
 class LedgerClient(Client):
     """Creates new keys conditionally through one gateway. `acknowledged`: key -> when its request began and ended.
 
-    All of these clients write at the same moments, so that the gateways commit in batches.
+    All of these clients write at the same moments, so that the gateways commit in batches. Without `is_paced`, they
+    pause only after a failure.
     """
 
-    def __init__(self, scene: Scene, gateway: int, lane: int, seed: int) -> None:
+    def __init__(self, scene: Scene, gateway: int, lane: int, seed: int, *, is_paced: bool = True) -> None:
         own = Scene([scene.gateways[gateway]], scene.credentials, scene.bucket, stop=scene.stop, wrong=scene.wrong)
         super().__init__(own, f"ledger{gateway}.{lane}", seed)
+        self._is_paced = is_paced
         self.acknowledged: dict[str, tuple[float, float]] = {}
 
     def resumed_at(self, since: float) -> float | None:
@@ -78,4 +124,5 @@ class LedgerClient(Client):
         assert response is None or response.status != 412, f"{key} was written twice"
         if response is not None and response.status == 200:
             self.acknowledged[key] = begin, time.monotonic()
-        time.sleep(-time.monotonic() % PAUSE_SECONDS)
+        if self._is_paced or key not in self.acknowledged:
+            time.sleep(-time.monotonic() % PAUSE_SECONDS)

@@ -1,32 +1,27 @@
 """One seed: faults of the database's members under load, one after another, and then the checks."""
 
-import base64
 import random
 import signal
 import time
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, replace
 from functools import partial
-from pathlib import Path
 from urllib.parse import quote
 
-import pymysql
-
-from app.adapters.galera.peers import Peers
-from app.adapters.node_tls import create_identity
-from app.cli.serve.local_cluster import ClusterSize
 from app.cli.serve.role_plan import GATEWAY
-from app.core.database_members import Phase
-from tests.chaos.cluster import checks
+from tests.chaos.cluster import checks, linear
 from tests.chaos.cluster.run import make_bucket
 from tests.chaos.cluster.storage import stored
-from tests.chaos.cluster.under_test import ClusterUnderTest
 from tests.chaos.cluster.workload import CONTENT, Scene, Workload
 from tests.chaos.database.clients import ConditionalClient, LedgerClient, SharingClient
-from tests.chaos.database.hosts import ADDRESSES, Host, create_network
+from tests.chaos.database.cluster import SHAPE, DatabaseCluster
+from tests.chaos.database.copies import CopyWatch
+from tests.chaos.database.hosts import Host
+from tests.chaos.database.power_cuts import POWER_CUTS, PowerCuts, wait_served
+from tests.chaos.database.unconfirmed import without_unconfirmed_reads
 from tests.support.waiting import wait_until
 
-SHAPE = ClusterSize(managers=1, gateways=2, hosts=1, devices=1, databases=3)
 FAULTS = {
     "kill": 4,
     "freeze": 4,
@@ -35,11 +30,10 @@ FAULTS = {
     "power-cut": 4,
     "wipe": 1,
     "hang-disk": 0,
-    "power-cut-of-all": 1,
     "follower-and-gateway": 1,
+    **dict.fromkeys(POWER_CUTS, 0.25),
 }
 """By weight; one of 0 needs --only. The first seven strike the writer."""
-SECONDS_MAX = 400.0
 LANES = 6  # ledger clients of each gateway
 
 
@@ -47,7 +41,8 @@ LANES = 6  # ledger clients of each gateway
 class Round:
     """The result of one fault.
 
-    `pause`: seconds from the fault until every running gateway had acknowledged a new write.
+    `pause`: seconds until every running gateway had acknowledged a new write, from the fault or, for one of POWER_CUTS,
+    from the boot.
     """
 
     fault: str
@@ -55,88 +50,45 @@ class Round:
     is_failover: bool
 
 
-class DatabaseCluster:
-    """A cluster whose database members run on hosts of their own."""
-
-    def __init__(self, root: Path) -> None:
-        self.cluster, self.hosts = self._create(root)
-        self.identity = create_identity(base64.b64decode(self.cluster.cluster.plan.kept["cluster_secret"]), "test")
-        self.peers = Peers([host.name for host in self.hosts], self.identity)
-
-    def _create(self, root: Path) -> tuple[ClusterUnderTest, list[Host]]:
-        create_network()
-        cluster = ClusterUnderTest(root, SHAPE, database_hosts=ADDRESSES)
-        return cluster, self._hosts_of(cluster)
-
-    @staticmethod
-    def _hosts_of(cluster: ClusterUnderTest) -> list[Host]:
-        local = cluster.cluster
-        return [
-            Host(member.settings["advertise"], local.databases[member.node_id], Path(member.settings["data_dir"]))
-            for member in local.plan.databases
-        ]
-
-    def wait_synced(self) -> None:
-        """Until all members are in one cluster and caught up. A supervisor's report can be a second old."""
-
-        def is_synced() -> bool:
-            reports = self.peers.collect().values()
-            if [report.phase for report in reports] != [Phase.SYNCED] * len(self.hosts):
-                return False
-            status = "SHOW STATUS WHERE Variable_name IN ('wsrep_cluster_size', 'wsrep_local_state')"
-            try:
-                return all(sorted(value for _, value in self.query(host, status)) == ["3", "4"] for host in self.hosts)
-            except pymysql.MySQLError:
-                return False
-
-        wait_until(is_synced, SECONDS_MAX, describe=self.peers.collect, interval_s=0.5)
-
-    def wait_excluded(self, host: Host) -> None:
-        other = next(one for one in self.hosts if one is not host)
-        size = partial(self.query, other, "SHOW STATUS LIKE 'wsrep_cluster_size'")
-        wait_until(lambda: size()[0][1] == "2", SECONDS_MAX, describe=self.peers.collect, interval_s=0.5)
-
-    def transactions(self) -> int:
-        return int(self.query(self.hosts[0], "SHOW STATUS LIKE 'wsrep_last_committed'")[0][1])
-
-    def writer(self, asked: int = 0) -> Host:
-        ((name,),) = self.query(
-            self.hosts[asked], "SET STATEMENT wsrep_sync_wait = 1 FOR SELECT DISTINCT writer FROM writer_fence"
-        )
-        return next(host for host in self.hosts if host.name == name)
-
-    @staticmethod
-    def query(host: Host, statement: str):
-        with host.connect() as connection:
-            cursor = connection.cursor()
-            cursor.execute(statement)
-            return cursor.fetchall()
-
-
-@dataclass(slots=True)
 class Run:
-    """One seeded run of faults against the database. `say` gets a line for each fault."""
+    """One seeded run of faults against the database. `say` gets a line for each fault, and a summary.
 
-    database: DatabaseCluster
-    seed: int
-    say: Callable[[str], object]
-    rounds: list[Round] = field(default_factory=list)
-    ledgers: list[LedgerClient] = field(default_factory=list)
+    Methods raise AssertionError.
+    """
 
-    def run(self, count: int, only: Sequence[str]) -> str:
-        """Inject the faults and return a summary.
+    def __init__(
+        self, database: DatabaseCluster, seed: int, say: Callable[[str], object], *, is_paced: bool = True
+    ) -> None:
+        self.database, self._seed, self._say = database, seed, say
+        self._dice = random.Random(seed)
+        self._scene = Scene(database.cluster.gateways(), database.cluster.credentials, f"database-{seed}")
+        self._outages: list[tuple[float, float]] = []
+        self.rounds: list[Round] = []
+        self.ledgers = [
+            LedgerClient(self._scene, number, lane, seed, is_paced=is_paced)
+            for number in range(SHAPE.gateways)
+            for lane in range(LANES)
+        ]
+        self.copies = CopyWatch(database.hosts)
+        self.power_cuts = PowerCuts(database, self._scene, self.ledgers, self._dice, say)
 
-        `only`: these faults in turn, instead of random ones. Raises AssertionError.
-        """
-        cluster, dice = self.database.cluster, random.Random(self.seed)
-        scene = Scene(cluster.gateways(), cluster.credentials, f"database-{self.seed}")
+    def run(self, count: int, only: Sequence[str]) -> None:
+        """Inject the faults. `only`: these faults in turn, instead of random ones."""
+        with self.under_load():
+            for number in range(count):
+                time.sleep(self._dice.uniform(0.5, 2))
+                self.inject(
+                    only[number % len(only)] if only else self._dice.choices(list(FAULTS), list(FAULTS.values()))[0]
+                )
+
+    @contextmanager
+    def under_load(self) -> Iterator[None]:
+        """Run the clients meanwhile, and all checks afterwards."""
+        cluster, scene = self.database.cluster, self._scene
         for bucket in (scene.bucket, f"{scene.bucket}-ledger"):
             make_bucket(cluster, bucket)
-        self.ledgers = [
-            LedgerClient(scene, number, lane, self.seed) for number in range(SHAPE.gateways) for lane in range(LANES)
-        ]
         others = [
-            kind(scene, f"{kind.__name__[0]}{n}", self.seed)
+            kind(scene, f"{kind.__name__[0]}{n}", self._seed)
             for kind in (ConditionalClient, SharingClient)
             for n in range(3)
         ]
@@ -144,49 +96,58 @@ class Run:
         before = self.database.transactions()
         workload.start()
         try:
-            for number in range(count):
-                time.sleep(dice.uniform(0.5, 2))
-                self._round(
-                    only[number % len(only)] if only else dice.choices(list(FAULTS), list(FAULTS.values()))[0], dice
-                )
+            with self.copies:
+                yield
             statuses = workload.stop()
         finally:
             scene.stop.set()
         checks.listing_agrees(cluster, scene, checks.read_everything(scene))
-        checks.explained(scene)
-        self._check_ledgers(scene)
+        self._check_history()
+        self._check_ledgers()
         self._check_members_agree()
         assert not (missing := stored(cluster).missing()), f"{len(missing)} chunks are missing"
         written = sum(len(ledger.acknowledged) for ledger in self.ledgers)
         commits = self.database.transactions() - before
-        return f"seed {self.seed}: {written} ledger writes, {commits} transactions in all, responses {statuses}: clean"
+        self._say(
+            f"seed {self._seed}: {written} ledger writes, {commits} transactions in all, responses {statuses}: clean"
+        )
 
-    def _round(self, fault: str, dice: random.Random) -> None:
-        writer = self.database.writer()
-        undo, ledgers = self._strike(fault, writer, dice)
+    def inject(self, fault: str) -> None:
+        """Returns when all members are synced again."""
+        self.database.wait_majority_rule()
+        began, writer = time.monotonic(), self.database.writer()
+        wait_served(self.ledgers, began, self.database)
+        pause = self._stop_database(fault, writer, began) if fault in POWER_CUTS else self._fail_host(fault, writer)
+        self.database.wait_synced()
+        self.copies.check()
+        if fault == "cut-during-gc":
+            checks.readable(self.database.cluster)
+        self.rounds.append(Round(fault, pause, fault not in POWER_CUTS and self.database.writer() is not writer))
+        self._say(f"{fault}: service after {pause:.1f} s, the round took {time.monotonic() - began:.0f} s")
+
+    def _stop_database(self, fault: str, writer: Host, began: float) -> float:
+        booted, absent = POWER_CUTS[fault](self.power_cuts, writer)
+        pause = wait_served(self.ledgers, booted, self.database) - booted
+        self._check_ledgers()
+        if absent is not None:
+            self._outages.append((began, booted))
+            absent.boot()
+        return pause
+
+    def _fail_host(self, fault: str, writer: Host) -> float:
+        undo, ledgers = self._strike(fault, writer)
         since = time.monotonic()
         try:
             if fault == "hang-disk":  # a few writes succeed on a new writer, before Galera waits for the old one
                 self.database.wait_excluded(writer)
-            counted_from = time.monotonic()
-            for ledger in ledgers:
-                resumed = partial(ledger.resumed_at, counted_from)
-                wait_until(resumed, SECONDS_MAX, describe=lambda: f"no write after {fault}", interval_s=0.2)
+            return wait_served(ledgers, time.monotonic(), self.database) - since
         finally:
             undo()  # no signal ends a process that waits for a frozen file system
-        pause = max(ledger.resumed_at(counted_from) or 0 for ledger in ledgers) - since
-        self.database.wait_synced()
-        self.rounds.append(Round(fault, pause, fault != "power-cut-of-all" and self.database.writer() is not writer))
-        self.say(f"{self.rounds[-1]}, synced after {time.monotonic() - since:.0f} s")
 
-    def _strike(self, fault: str, writer: Host, dice: random.Random) -> tuple[Callable[[], object], list[LedgerClient]]:
+    def _strike(self, fault: str, writer: Host) -> tuple[Callable[[], object], list[LedgerClient]]:
         """Returns what ends the fault, and the clients that must be served before that."""
-        followers = [host for host in self.database.hosts if host is not writer]
-        if fault == "power-cut-of-all":
-            self._cut_power_of_all(writer, followers, dice)
-            return lambda: None, self.ledgers
         if fault == "follower-and-gateway":  # one machine; the gateway's open transactions keep their locks
-            cluster, follower = self.database.cluster, dice.choice(followers)
+            cluster, follower = self.database.cluster, self._dice.choice(self.database.others(writer))
             cluster.hold(gateway := cluster.names(GATEWAY)[0])
             follower.cut_power()
             return lambda: (cluster.resume(gateway), follower.boot()), self.ledgers[LANES:]
@@ -202,36 +163,25 @@ class Run:
         do()
         return undo, self.ledgers
 
-    def _cut_power_of_all(self, writer: Host, followers: list[Host], dice: random.Random) -> None:
-        """The worst order: the followers cannot apply the last writes, and they are back long before the writer."""
-        blockers = [follower.connect() for follower in followers]
-        for blocker in blockers:
-            blocker.cursor().execute("FLUSH TABLES WITH READ LOCK")
-        since = time.monotonic()
-        wait_until(lambda: any(ledger.resumed_at(since) for ledger in self.ledgers), SECONDS_MAX)
-        writer.cut_power()
-        for follower in followers:
-            follower.disk.cut_power()
-        for follower in followers:
-            follower.unplug()
-            follower.kill()
-        for follower in followers:
-            follower.boot()
-        time.sleep(dice.uniform(5, 10))
-        writer.boot()
+    def _check_history(self) -> None:
+        if broken := linear.check(self._scene.history):
+            history = without_unconfirmed_reads(self._scene.history, self._outages)
+            checks.explained(replace(self._scene, history=history))
+            self._say(f"reads of {len(broken)} keys saw an unacknowledged write that a restart dropped")
 
-    def _check_ledgers(self, scene: Scene) -> None:
+    def _check_ledgers(self) -> None:
+        acknowledged = {key for ledger in self.ledgers for key in list(ledger.acknowledged)}
         found: set[str] = set()
         while True:
             after = quote(max(found, default=""), safe="")
             response = self.database.cluster.raw().call(
-                "GET", f"/{scene.bucket}-ledger?list-type=2&start-after={after}"
+                "GET", f"/{self._scene.bucket}-ledger?list-type=2&start-after={after}"
             )
             assert response.status == 200, response.body
             found |= {key.decode() for key, _ in CONTENT.findall(response.body)}
             if b"<IsTruncated>true" not in response.body:
                 break
-        lost = sorted(key for ledger in self.ledgers for key in ledger.acknowledged if key not in found)
+        lost = sorted(acknowledged - found)
         assert not lost, f"{len(lost)} acknowledged writes are lost: {lost[:10]}"
 
     def _check_members_agree(self) -> None:

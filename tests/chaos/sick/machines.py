@@ -10,8 +10,8 @@ from app.cli.serve.role_plan import FILE_HOST, GATEWAY, MANAGER, Member
 from tests.chaos.cluster.links import Links
 from tests.chaos.cluster.switchboard import OUTER
 from tests.chaos.cluster.under_test import ClusterUnderTest
+from tests.chaos.database.cluster import DatabaseCluster
 from tests.chaos.database.hosts import ADDRESSES, Host, create_network
-from tests.chaos.database.run import DatabaseCluster
 from tests.chaos.mounted_disks import call
 from tests.support.cluster.routed_links import RoutedLinks
 
