@@ -23,7 +23,7 @@ class Rank(NamedTuple):
 
 
 class Fork(NamedTuple):
-    """`branch` began with the writes up to `position`."""
+    """The beginning of a branch, which has the writes up to `position`."""
 
     generation: int
     position: int

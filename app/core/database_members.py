@@ -318,6 +318,6 @@ def _most_advanced(reports: Collection[Report], *, compares_versions: bool) -> R
 
 
 def wait(reason: str, unknown: Collection[str] = ()) -> MemberDecision:
-    """`unknown`: the members that an operator could give up."""
+    """The decision to wait. `unknown`: the members that an operator could give up."""
     advice = f". If that cannot be fixed, run `{CONTINUE_COMMAND} {' '.join(unknown)}`" if unknown else ""
     return MemberDecision(Action.WAIT, reason + advice)

@@ -22,6 +22,9 @@ class SetAsideCopies:
     def add(self, reason: str, *, is_spare: bool) -> None:
         """Empty the data directory. See set_aside.py for `is_spare`."""
         directory = self._directory
+        if is_spare and not directory.has_marker() and set_aside.spares(directory.root):
+            directory.discard()  # a part of a copy must not replace a complete one
+            return
         if is_spare:
             self._delete_spares("a newer copy replaces it")
         size = (

@@ -36,9 +36,15 @@ def member(tmp_path, monkeypatch):
 
 
 def test_a_new_spare_copy_replaces_only_the_older_spare(member):
+    member.directory.complete(MemberLineage())
     member.copies.add("outdated", is_spare=True)
     first, newest = member.kept()
     assert (first, newest.endswith("-spare"), newest in OLD) == (OLD[0], True, False)
+
+
+def test_the_files_of_an_interrupted_copy_replace_no_spare_copy(member):
+    member.copies.add("interrupted", is_spare=True)
+    assert (member.kept(), member.directory.has_files()) == (list(OLD), False)
 
 
 def test_the_spare_copy_is_deleted_only_when_the_disk_is_nearly_full(member):
