@@ -29,6 +29,7 @@ from app.core.mariadb_versions import series
 ABSENT_SECONDS: Final = 20.0  # before a restart without a member; longer than SQL_READ_LEASE_SECONDS
 _TURN_SECONDS: Final = 3.0  # for a member that is earlier in the order to begin its join
 _STALLED_COPY_SECONDS: Final = 300.0  # without progress, before the next member no longer waits for it
+_NEEDS_ALL: Final = "a restart needs all members, because they have not all been synced since"
 
 
 def next_step(
@@ -51,7 +52,7 @@ def next_step(
     holders = [report for report in waiting.values() if report.data in (Data.INTACT, Data.SINGLE)]
     databases = {report.lineage.database_id or report.name for report in holders}
     if len(databases) != 1 or highest_promise(latest, holders[0].lineage.database_id) < 0:
-        return decide(own, earlier, latest, without)
+        return _decide_without_ballots(own, earlier, latest, without)
     best = min(holders, key=_order)
     if lacking := _lacking(best, waiting.values(), waiting, without):
         return _wait_for(lacking, own, latest)
@@ -85,6 +86,14 @@ def loses_nothing(own: Report, start: MemberDecision) -> bool:
     is_ancestor = start.ballot is not None and any(fork.branch == branch for fork in start.ballot.forks)
     is_elected = is_ancestor and start.lineage.generation - generation < FORCED_GENERATIONS
     return is_elected or branch == start.lineage.branch
+
+
+def _decide_without_ballots(own: Report, earlier: Reports, latest: Reports, without: Collection[str]) -> MemberDecision:
+    decision = decide(own, earlier, latest, without)
+    holders = sum(report.data is Data.INTACT for report in latest.values())
+    if decision.action is Action.WAIT and holders == len(latest) == len(own.members) - 1 > 1 and not without:
+        return decision._replace(reason=f"{_NEEDS_ALL} the finalization of the upgrade. {decision.reason}")
+    return decision
 
 
 def _with_ballot(report: Report) -> Report:
@@ -136,7 +145,10 @@ def _wait_for(lacking: Collection[str], own: Report, latest: Reports) -> MemberD
         if report.phase is not Phase.WAITING:
             return wait(f"{report.name} is {report.phase}")
     lost = [name for name in own.members if name not in latest or latest[name].data in (Data.EMPTY, Data.DAMAGED)]
-    return wait("; ".join(_why_needed(name, latest) for name in lacking), lost or lacking)
+    reason = "; ".join(_why_needed(name, latest) for name in lacking)
+    if any(one.data is Data.INTACT and not (one.ballot and one.ballot.members) for one in latest.values()):
+        reason = f"{_NEEDS_ALL} the finalization of the upgrade, a change of members or the loss of a ballot. {reason}"
+    return wait(reason, lost or lacking)
 
 
 def _why_needed(name: str, latest: Reports) -> str:
@@ -159,7 +171,7 @@ def _vote(own: Report, best: Report, latest: Reports) -> MemberDecision:
     if is_proposed and own.ballot and own.ballot.promised < generation:
         ballot = own.ballot.promising(generation, best.name)
         return MemberDecision(Action.PROMISE, f"voting for {best.name}", ballot=ballot)
-    return wait(f"{best.name} bootstraps the cluster")
+    return wait(f"{best.name} is the most advanced, and will restart the database")
 
 
 def _stand(own: Report, waiting: Reports, latest: Reports, without: Collection[str]) -> MemberDecision:

@@ -1,6 +1,7 @@
 """The restart of the replicated database, by real supervisors in a simulated world."""
 
 import os
+import re
 from dataclasses import replace
 from unittest.mock import Mock
 
@@ -110,7 +111,7 @@ def test_until_the_finalization_a_last_member_writes_and_a_restart_needs_all(new
     assert (a.run.is_alone, a.disk.ballot) == (True, None)
     a.cut_power()
     boot(b, c)
-    assert f"continue-without {a.name}`" in waits(new, b, c)
+    assert re.match(f"a restart needs all members.* finalization.*continue-without {a.name}`", waits(new, b, c))
 
 
 def test_the_rule_begins_only_when_all_members_support_it(new, monkeypatch):
@@ -365,7 +366,7 @@ def test_the_former_list_cannot_restart_from_two_once_new_members_confirm(world)
     world.run_for(10)
     cut_power(a, b, c, d)
     boot(b, c)
-    assert f"{a.name} did not respond" in waits(world, b, c)
+    assert re.search(f"a change of members.*{a.name} did not respond", waits(world, b, c))
 
 
 def test_two_members_restart_with_a_list_whose_new_member_has_not_appeared(world):

@@ -82,7 +82,9 @@ class ProbedMachines:
         for condition in conditions:
             is_effect = condition.code in (codes.NO_GATEWAY.code, codes.GATEWAY_UNREADY.code)
             if is_effect and self._absent and (self._is_database_stopped or not self.has_leader):
-                yield replace(condition, remedy=f"start {_machines(self._absent)}; the gateways need the database")
+                step = f"start {_machines(self._absent)}; the gateways need the database"
+                is_restarting = self._is_database_stopped and restarts_by_itself(self.members)
+                yield replace(condition, remedy=codes.DATABASE_STOPPED.remedy if is_restarting else step)
             else:
                 yield condition
 
@@ -94,7 +96,12 @@ class ProbedMachines:
             yield replace(condition, remedy=f"start {_machines([machine])}") if machine else condition
 
     def conditions(self) -> Iterator[Condition]:
-        """Report a database that has stopped."""
+        """Report a database that has stopped, or that writes to one disk while no heartbeat can say so."""
+        for report in self.members.values():
+            is_alone = report.phase is Phase.SYNCED and report.acknowledges_alone and len(report.members) > 1
+            if is_alone and not self.has_leader:
+                message = f"new writes are only on the disk of database member {report.name}"
+                yield codes.DATABASE_ON_ONE_DISK(message, subject=report.name)
         if not self._is_database_stopped:
             return
         states = ", ".join(

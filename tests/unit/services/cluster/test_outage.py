@@ -8,6 +8,7 @@ from app.cli.admin.node_commands import format_machines
 from app.core.cluster.commands import BindDatabase
 from app.core.database_ballots import Ballot
 from app.core.database_members import Data, Phase, Report
+from app.core.health import codes
 from app.services.cluster.outage import NodeProbe, ProbedMachines
 from tests.support.cluster.simulated_machines import SimulatedCluster
 
@@ -63,8 +64,17 @@ def test_no_operator_is_called_while_a_majority_restarts_the_database(cluster, p
     *present, absent = members = tuple(sorted(roster.members))
     ballot = replace(Ballot.first("db", 0, "first"), members=members, pledges={absent: 1} if is_founder_absent else {})
     reports = {name: Report(name, members, phase, Data.INTACT, position=5, ballot=ballot) for name in present}
-    (stopped,) = ProbedMachines(roster, reports, {}, has_leader=True).conditions()
+    probed = ProbedMachines(roster, reports, {}, has_leader=True)
+    (stopped,), (no_gateway,) = probed.conditions(), probed.of_gateways([codes.NO_GATEWAY()])
+    assert no_gateway.remedy.startswith("start" if is_founder_absent else "wait")
     assert ("continue-without" in stopped.remedy, stopped.remedy[:4] != "wait") == (is_founder_absent,) * 2
+
+
+def test_a_lone_founder_is_reported_without_heartbeats(cluster):
+    name = cluster.roster.named("a").database
+    founder = Report(name, cluster.roster.members, *SYNCED, acknowledges_alone=True)
+    (found,) = ProbedMachines(cluster.roster, {name: founder}, {}, has_leader=False).conditions()
+    assert (found.code, found.subject) == ("database_on_one_disk", name)
 
 
 def test_the_gateways_need_the_missing_machines_even_before_the_last_member_has_noticed_their_loss(cluster):
