@@ -221,11 +221,10 @@ class ManagerClient:
         """
         deadline = self._monotonic() + seconds
         reason, pause = "no manager is known", CONTROL_RETRY_SECONDS_MIN
-        reasons: list[str] = []  # of the last round
+        reasons: dict[str, str] = {}  # the latest of each manager, because the deadline can cut the last round short
         while not self._closed.is_set():
             addresses = list(self.addresses)
             tried: set[str] = set()
-            reasons = []
             while addresses:
                 address = addresses.pop(0)
                 remaining_s = deadline - self._monotonic()
@@ -236,15 +235,15 @@ class ManagerClient:
                     return self._call_once(address, method, request, min(remaining_s, CONTROL_TRY_SECONDS_MAX))
                 except grpc.RpcError as error:
                     reason, leader = self._handle_error(address, error)
-                    reasons.append(reason)
+                    reasons[address] = reason
                     addresses[:0] = [leader] if leader else []
-            if reasons and all(reason.endswith(FOREIGN_CLUSTER) for reason in reasons):
+            if reasons and all(reason.endswith(FOREIGN_CLUSTER) for reason in reasons.values()):
                 break  # a wrong secret does not become right by waiting
             if deadline - self._monotonic() <= pause:
                 break
             self._closed.wait(pause)
             pause = min(2 * pause, CONTROL_RETRY_SECONDS_MAX)
-        all_reasons = "; ".join(dict.fromkeys(reasons))
+        all_reasons = "; ".join(dict.fromkeys(reasons.values()))
         raise Unavailable(f"no quorum of managers is reachable: {all_reasons}" if len(reasons) > 1 else reason)
 
     def wait(self, seconds: float) -> bool:

@@ -37,3 +37,15 @@ def test_a_manager_that_stalls_does_not_use_up_the_time_of_every_heartbeat():
     with pytest.raises(Unavailable):
         client.call(control.HEARTBEAT, pb.HeartbeatRequest(), CONTROL_TRY_SECONDS_MAX)
     assert client.call(control.HEARTBEAT, pb.HeartbeatRequest(), CONTROL_TRY_SECONDS_MAX).header.node_id == "well"
+
+
+def test_a_missing_quorum_is_reported_even_if_the_deadline_ends_the_last_round_after_one_manager():
+    def call(address, method, request, seconds):
+        tries.append(seconds if len(tries) >= 2 else 0.0)
+        raise TimedOut
+
+    tries = []
+    client = ManagerClient(["a", "b"], ClientIdentity("node"), SimpleNamespace(call=call), lambda: sum(tries))
+    with pytest.raises(Unavailable, match="no quorum of managers is reachable"):
+        client.call(control.HEARTBEAT, pb.HeartbeatRequest(), CONTROL_TRY_SECONDS_MAX)
+    assert len(tries) == 3
