@@ -435,17 +435,21 @@ def cursor(address: MysqlAddress, response_s: int = SQL_MIGRATION_SECONDS_MAX) -
 
 
 def confirm(cursor: Cursor, address: MysqlAddress) -> None:
-    """Commit on a `cursor`, and wait until a second member has all that it has read and written. Only ZapFS's own
-    replicated database needs that. Raises OutcomeUnknown, and the driver's errors."""
-    connection = cast(Connection, cursor.connection)
-    if connection.is_supervised:
-        cursor.execute("COMMIT")
-        session = Pipeline(connection)
-        session.begin()
-        session.send()
-        if receipt := session.commit():
-            with closing(Confirmations(address)) as confirmations:
-                confirmations.wait(receipt)
+    """Commit on a `cursor`, and wait until two members have all that it has read and written. Only ZapFS's own
+    replicated database needs that. Raises Unavailable, and the driver's errors.
+
+    A later commit in the same branch is confirmed instead, because the cursor's member need not be the writer."""
+    own = cast(Connection, cursor.connection)
+    if not own.is_supervised:
+        return
+    cursor.execute("COMMIT")
+    if not cursor.execute("SHOW TABLES LIKE 'writer_fence'"):  # the migration that creates it is confirmed
+        return
+    with closing(MysqlDatabase(_open_pool(address, 1), UNSHARDED, Confirmations(address))) as database:
+        branch = database.change(0, lambda db: db.execute("SELECT @@wsrep_cluster_name").fetchone()[0])
+    cursor.execute("SELECT 1")  # fails if the server has restarted, which may have undone what it showed
+    if branch != own.cluster_name:
+        raise Unavailable("the metadata database has restarted without the member that was in use; try again")
 
 
 def list_shards(address: MysqlAddress) -> tuple[Shard, ...]:

@@ -16,9 +16,10 @@ from app.adapters.metadata import mysql
 from app.adapters.metadata.mysql_fence import shut_out_old_gateways
 from app.adapters.node_tls import create_identity
 from app.cli.serve.local_cluster import free_ports
+from app.config.settings import Settings
 from app.core.database_members import Phase
 from app.core.limits import MEMBER_PORTS
-from migrations.run import migrate_mysql
+from app.operations.storage.stores import migrate_database
 from tests.support.ports import own_ports
 from tests.support.server import ROOT, ZAPFS, clean_environment
 from tests.support.waiting import wait_until
@@ -163,8 +164,7 @@ def running_galera(root: Path, host: str = "127.0.0.1", prefix: Sequence[str] = 
     try:
         cluster.start(0, 1, 2)
         cluster.wait_synced()
-        with mysql.cursor(mysql.parse_mysql_url(cluster.url)) as cursor:
-            migrate_mysql(cursor)
+        migrate_database(Settings(data_dir=root, metadata_url=cluster.url))
         yield cluster
     finally:
         cluster.kill(*cluster.processes)

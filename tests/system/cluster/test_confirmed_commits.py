@@ -101,6 +101,19 @@ def test_an_error_after_the_commit_repeats_nothing(galera, store, monkeypatch):
     assert (runs, store.note_get("once")) == ([1], b"x")
 
 
+def test_a_task_is_confirmed_without_a_writer_and_after_the_writer_has_moved(galera):
+    """As the first schema migration, and a long backup."""
+    address = parse_mysql_url(galera.url)
+    commits = "SELECT sum(fenced_changes) FROM writer_fence"
+    with mysql.cursor(address) as cursor:
+        cursor.execute("DELETE FROM writer_fence")
+        mysql.confirm(cursor, address)
+        for number, name in enumerate(galera.names):
+            galera.sql(number, "SET wsrep_sync_wait = 15", f"UPDATE writer_fence SET writer = '{name}'")
+            mysql.confirm(cursor, address)
+            assert galera.sql(number, commits) == ((number + 2,),)
+
+
 def test_a_last_member_writes_alone_until_the_upgrade_is_finalized_and_the_status_says_so(galera, store):
     def alone():
         return list(observe_database(parse_mysql_url(galera.url)).alone)
