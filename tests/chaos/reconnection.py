@@ -151,8 +151,9 @@ def reconnect_under_load(directory, kind, file_system):
     with ExitStack() as load:
         for client in clients:
             load.enter_context(client.load())
-        _wait_for_changes(clients)
         users = _settled_users(layout)
+        _wait_for_changes(clients)
+        users &= _settled_users(layout)  # without short-lived children, which inherit every open index
         for number, (disk, root) in enumerate(list(layout.devices.items())[:3]):
             _keep_index(disk, root)
             _wait_for_changes(clients)
