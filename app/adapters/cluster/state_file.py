@@ -372,6 +372,7 @@ def placement_to_json(placement: Placement) -> dict[str, Any]:
         "reserved": placement.reserved,
         "retired": to_json(placement.retired),
         "zoning": placement.zoning,
+        "whole": {str(width): _pack_groups(groups) for width, groups in placement.whole.items()},
     }
     return {
         "groups": placement.groups,
@@ -414,6 +415,7 @@ def placement_from_json(value: Mapping[str, Any]) -> Placement:
         reserved=int(value.get("reserved", 0)),
         retired=tuple(map(int, value.get("retired", ()))),
         zoning=str(value.get("zoning", "")),
+        whole={int(width): _unpack_groups(packed) for width, packed in value.get("whole", {}).items()},
     )
 
 

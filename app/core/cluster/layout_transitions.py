@@ -70,6 +70,7 @@ from app.core.placement.group_assignment import (
     interim_maps,
     next_epoch,
     number_for_profile,
+    whole_maps,
     with_missing_maps,
     with_profile,
 )
@@ -240,6 +241,10 @@ def _remove(state: ClusterState, command: RemoveDevices) -> ClusterState:
         if device.number in used:
             raise _invalid(f"device {device.number} is still part of the layout: wait for the end of the transition")
     numbers = {device.number for device in leaving}
+    if placement.whole:  # the maps must not name a device that no longer exists
+        given_up = {device.number: replace(device, silent=False) for device in leaving}
+        placement = replace(placement, devices={**placement.devices, **given_up})
+        placement = replace(placement, whole=whole_maps(placement, placement.current.maps))
     devices = {number: device for number, device in placement.devices.items() if number not in numbers}
     staying = {device.node_id for device in devices.values()}
     emptied = {device.node_id for device in leaving} - staying
@@ -366,7 +371,8 @@ def _begin_epoch(state: ClusterState, changed: Placement, *, urgent: bool = Fals
     if state.formats < LAYOUT_CHANGES:
         return next_epoch(changed) if urgent or changed.previous is None else replace(changed, staged=True)
     changed = replace(changed, zoning=_zoning_of(state))
-    begun = replace(next_epoch(changed, reverts=reverts), interim=interim_maps(changed))
+    begun = next_epoch(changed, reverts=reverts, keeps_places=state.is_finalized)
+    begun = replace(begun, interim=interim_maps(changed))
     return begun if begun.pending else _without_transition(begun)
 
 

@@ -11,7 +11,10 @@ from app.core.errors import CommandRefused
 
 ROLLBACK_RELEASE: Final = "0.6.0"
 ROLLBACK_DAYS: Final = 7
-WAITING_FEATURES: Final[tuple[str, ...]] = ("the restart of a replicated database without one of its members",)
+WAITING_FEATURES: Final[tuple[str, ...]] = (
+    "the restart of a replicated database without one of its members",
+    "the return of a machine or disk to its former places after it was marked out",
+)
 """What the status names as unavailable until the finalization."""
 
 

@@ -190,6 +190,7 @@ class Placement:
     - `retired`: former profiles that are known to have no chunks.
     - `reserved`: profile numbers up to this one may have been assigned in a state that a restore replaced.
     - `zoning`: ZONES_KEPT or ZONES_FIRST. "" below the format level ZONES, where nodes rank above zones.
+    - `whole`: width -> the map that the layout has once its `silent` devices return. Only after a finalization.
     """
 
     groups: int = DEFAULT_GROUP_COUNT
@@ -209,6 +210,7 @@ class Placement:
     retired: tuple[int, ...] = ()
     reserved: int = 0
     zoning: str = ""
+    whole: Mapping[int, GroupMap] = field(default_factory=dict)
 
     def profiles_in_use(self) -> list[Profile]:
         """The profiles that may have chunks."""

@@ -30,10 +30,12 @@ from app.core.placement.cluster_map import (
     group_of,
     replicated_profile,
 )
+from app.core.placement.kept_places import devices_of, in_former_order, with_places_of, with_successors
 from app.core.placement.margins import failures_survived
 from app.core.placement.zones import (
     ZoneGoal,
     ZonePlan,
+    devices_in,
     guaranteed_tolerance,
     keeps_zone_tolerance,
     plan_for_map,
@@ -555,17 +557,21 @@ class MapAdjuster:
 # Epochs: the next layout, the groups that still have to move, and the default profile.
 
 
-def next_epoch(placement: Placement, *, reverts: bool = False) -> Placement:
+def next_epoch(placement: Placement, *, reverts: bool = False, keeps_places: bool = False) -> Placement:
     """The next epoch, computed from the devices that are IN.
 
     During a transition, `previous` gets the present place of each group's data: the homes under `current` for a group
     that was reported complete, else the homes before. Groups that were pending stay pending. Without moves the
     transition ends at once. `reverts`: derive the maps from the previous ones, where the data is known to fit.
+    `keeps_places`: apply the rules of a finalized upgrade, which only such a placement can have `whole` maps for.
     """
     placement = with_default_profile(placement)
     former = maps_of_data(placement)
     base = {**placement.current.maps, **(placement.previous.maps if reverts and placement.previous else {})}
-    maps = {width: _map(placement, width, base.get(width)) for width in widths(placement)}
+    if keeps_places or placement.whole:
+        placement, maps = _maps_with_kept_places(placement, base, former)
+    else:
+        maps = {width: _map(placement, width, base.get(width)) for width in widths(placement)}
     pending = {
         width: frozenset(group for group, homes in enumerate(groups) if _has_moved(former.get(width), group, homes))
         | placement.pending.get(width, frozenset())
@@ -575,6 +581,51 @@ def next_epoch(placement: Placement, *, reverts: bool = False) -> Placement:
     current = Layout(placement.current.epoch + 1, maps)
     previous = Layout(placement.current.epoch, former) if pending else None
     return replace(placement, current=current, previous=previous, pending=pending, staged=False)
+
+
+def _maps_with_kept_places(
+    placement: Placement, base: Mapping[int, GroupMap], data: Mapping[int, GroupMap]
+) -> tuple[Placement, dict[int, GroupMap]]:
+    """The placement with its next `whole` maps, and the next maps. `base`: the maps to derive them from."""
+    whole, maps = whole_maps(placement, base), {}
+    for width in widths(placement):
+        if width not in base:
+            maps[width] = _map(placement, width, None)
+            continue
+        former, kept = base[width], placement.whole.get(width)
+        coming = {device.number for device in devices_in(placement)} - devices_of(former)
+        is_return = not coming.isdisjoint(devices_of(kept))
+        if is_return and not whole:
+            maps[width] = _whole_map(placement, width, former)
+            continue
+        start = with_places_of(former, whole[width], coming) if whole else former
+        maps[width] = _adjusted(placement, width, former, start, [start] if is_return else [data[width], start])
+    return replace(placement, whole=whole), maps
+
+
+def whole_maps(placement: Placement, base: Mapping[int, GroupMap]) -> dict[int, GroupMap]:
+    """Placement.whole after a change of devices. `base`: the maps without the change."""
+    returned = {n: replace(device, state=IN) for n, device in placement.devices.items() if device.silent}
+    complete = replace(placement, devices={**placement.devices, **returned})
+    return {width: _whole_map(complete, width, groups) for width, groups in base.items()} if returned else {}
+
+
+def _whole_map(placement: Placement, width: int, groups: GroupMap) -> GroupMap:
+    """The successor of `groups`, in which the devices that are IN again have the places that were kept for them."""
+    kept, inside = placement.whole.get(width, ()), {device.number for device in devices_in(placement)}
+    if (inside - devices_of(groups)).isdisjoint(devices_of(kept)):
+        kept = groups
+    start = with_successors(kept, groups, inside)
+    return _adjusted(placement, width, kept, start, [start])
+
+
+def _adjusted(
+    placement: Placement, width: int, former: GroupMap, start: GroupMap, order: Sequence[GroupMap]
+) -> GroupMap:
+    """The map that is closest to `start`, and tolerates the zone failures of `former`. `order`: see in_former_order."""
+    plan = _plan(placement, width, former)
+    groups = assign_groups(placement.devices, placement.nodes, width, placement.groups, start, plan)
+    return in_former_order(placement, groups, order)
 
 
 def maps_of_data(placement: Placement) -> dict[int, GroupMap]:
@@ -611,9 +662,13 @@ def widths(placement: Placement) -> list[int]:
     return sorted({profile.width for profile in placement.profiles.values()})
 
 
-def _map(placement: Placement, width: int, former: GroupMap | None) -> GroupMap:
+def _plan(placement: Placement, width: int, former: GroupMap | None) -> ZonePlan | None:
     may_raise = placement.zoning == ZONES_FIRST or former is None
-    plan = plan_for_map(placement, width, former, may_raise=may_raise) if placement.zoning else None
+    return plan_for_map(placement, width, former, may_raise=may_raise) if placement.zoning else None
+
+
+def _map(placement: Placement, width: int, former: GroupMap | None) -> GroupMap:
+    plan = _plan(placement, width, former)
     groups = assign_groups(placement.devices, placement.nodes, width, placement.groups, former, plan)
     if plan is None or former is None:
         return groups
