@@ -528,10 +528,18 @@ class PendingContent:
             return
         self._is_unchecked = self._writer.skips_lookup(len(view))
         blob_id = None if self._is_unchecked else self._look_up(chunk_id, view)
-        if blob_id is None:
-            blob_id = self._put(chunk_id, view)
-            self._uploaded[chunk_id] = blob_id
-        self._entries.append(ChunkEntry(chunk_id, blob_id, len(view)))
+        self._entries.append(ChunkEntry(chunk_id, blob_id or self._put_only_chunk(chunk_id, view), len(view)))
+
+    def _put_only_chunk(self, chunk_id: ChunkId, view: memoryview) -> BlobId:
+        """Stored content needs no space, so its upload must not fail because the lookup was skipped."""
+        try:
+            self._uploaded[chunk_id] = self._put(chunk_id, view)
+        except Full:
+            if not self._is_unchecked or (stored := self._look_up(chunk_id, view)) is None:
+                raise
+            self._is_unchecked = False
+            return stored
+        return self._uploaded[chunk_id]
 
     def receive_chunks(self, hashing: ParallelHasher, receiver: BodyReader) -> None:
         """Receive each chunk while the one before is being stored, unless the uploads together take much memory."""

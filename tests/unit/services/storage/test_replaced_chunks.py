@@ -131,6 +131,18 @@ def test_lookups_end_after_many_new_chunks_and_resume_after_a_duplicate(zapfs: I
     zapfs.check()
 
 
+def test_stored_content_is_accepted_on_full_devices_while_lookups_are_skipped(zapfs, monkeypatch) -> None:
+    body = noise(50_000)
+    zapfs.put(b"first", body)
+    monkeypatch.setattr(zapfs.chunks, "put", Mock(side_effect=Full("no space")))
+    skip_lookups(zapfs)
+    with pytest.raises(Full):
+        zapfs.put(b"new", noise(60_000))
+    zapfs.put(b"second", body)
+    assert (zapfs.get(b"second"), zapfs.blob_count()) == (body, 1)
+    zapfs.check()
+
+
 def test_duplicate_does_not_wait_for_the_deletion_of_its_surplus_blob(zapfs: InProcessServer, monkeypatch) -> None:
     responds, delete = Event(), zapfs.chunks.delete
     monkeypatch.setattr(zapfs.chunks, "delete", lambda blob_id: responds.wait() and delete(blob_id))
