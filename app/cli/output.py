@@ -96,10 +96,27 @@ def format_table(rows: Sequence[Mapping[str, Any]], columns: Sequence[str] = ())
     if not rows:
         return ["none"]
     names = [name for name in columns if name in rows[0]] or list(rows[0])
-    cells = [[name.upper() for name in names]]
+    titles = [_without_unit(name) if all(_is_number(row.get(name)) for row in rows) else name for name in names]
+    cells = [[(title if titles.count(title) == 1 else name).upper() for name, title in zip(names, titles, strict=True)]]
     cells += [[printable(format_field(name, row.get(name))) for name in names] for row in rows]
     widths = [max(len(line[column]) for line in cells) for column in range(len(names))]
     return ["  ".join(one.ljust(width) for one, width in zip(line, widths, strict=True)).rstrip() for line in cells]
+
+
+def _is_number(value: Any) -> bool:
+    return value is None or (isinstance(value, int) and not isinstance(value, bool))
+
+
+def _without_unit(name: str) -> str:
+    """The title of a column whose values `format_field` prints with a unit of their own, or as dates."""
+    words = name.split("_")
+    if "bytes" not in words:
+        return name.removesuffix("_ms")
+    if name.endswith("bytes_per_s"):
+        return name.removesuffix("bytes_per_s") + "rate"
+    if words[-1] == "bytes" and "size" not in words:
+        return name.removesuffix("bytes") + "size"
+    return "_".join(word for word in words if word != "bytes")
 
 
 def format_fields(response: Mapping[str, Any], prefix: str = "") -> list[str]:

@@ -326,6 +326,18 @@ def test_key_use_of_a_server_is_a_table():
     assert shown({"last_used": {}}) == ["none"]
 
 
+@pytest.mark.parametrize(
+    ("row", "titles"),
+    [
+        ({"started_ms": 1, "size_bytes": 2, "bytes_free": None}, "STARTED SIZE FREE"),
+        ({"objects": 1, "object_bytes": 2, "bytes": 3, "bytes_per_s": 4}, "OBJECTS OBJECT_SIZE SIZE RATE"),
+        ({"took_ms": 0.5, "held": True, "held_ms": 1}, "TOOK_MS HELD HELD_MS"),
+    ],
+)
+def test_column_titles_omit_the_unit_of_formatted_values(row, titles):
+    assert format_table([row])[0].split() == titles.split()
+
+
 def test_tables_format_sizes_and_timestamps():
     rows = [{"name": "a", "bytes_live": 3 << 20, "bytes_per_s": 2048, "last_ms": 1_000, "on": True, "all": ["x", "y"]}]
     text = format_table(rows, ("name", "bytes_live", "bytes_per_s", "last_ms", "on", "all"))[1]
