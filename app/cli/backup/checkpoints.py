@@ -13,8 +13,8 @@ from app.backup.procedures.checkpoint_restore import (
     restore_control_state,
 )
 from app.backup.stores.checkpoints import MASTER_KEY, Checkpoint
-from app.cli.backup.hints import DISK_OPTIONS, LOCAL_OPTIONS, hint
 from app.cli.backup.reports import object_lines, shown_progress, tier_lines
+from app.cli.hints import DISK_OPTIONS, LOCAL_OPTIONS, hint
 from app.cli.output import (
     format_harm,
     format_json,

@@ -14,7 +14,7 @@ from app.cli.admin import client as admin
 from app.cli.admin.client import AdminClient, RequestRefused, ServerUnavailable
 from app.cli.admin.job_commands import JOB_COMMANDS
 from app.cli.backup.arguments import OBJECT_OPTIONS
-from app.cli.backup.hints import CONNECTION_OPTIONS, hint
+from app.cli.hints import CONNECTION_OPTIONS, hint
 from app.cli.output import EXIT_INTERRUPTED, format_json, format_table, format_time, print_error, print_lines
 from app.config.settings import Settings
 from app.core.backup_destination import INDEXING, parse_destination

@@ -9,9 +9,9 @@ from typing import Any, Final
 from app.cli.admin import client as admin
 from app.cli.admin.client import AdminClient, RequestRefused, ServerUnavailable
 from app.cli.backup import promote, site
-from app.cli.backup.hints import CONNECTION_OPTIONS, LOCAL_OPTIONS, hint
 from app.cli.backup.reports import CLUSTER_REFUSALS, shown_progress, tier_lines
 from app.cli.backup.status import attention_lines, backup_status, print_status
+from app.cli.hints import CONNECTION_OPTIONS, LOCAL_OPTIONS, hint
 from app.cli.output import (
     EXIT_INTERRUPTED,
     format_fields,

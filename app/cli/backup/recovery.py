@@ -21,7 +21,7 @@ from app.backup.procedures.recovery_files import RecoverySource, leave_receipt
 from app.backup.rules.recovery_file import RecoveryFile
 from app.backup.stores.repository import Repository
 from app.cli.backup import damage
-from app.cli.backup.hints import LOCAL_OPTIONS, hint
+from app.cli.hints import LOCAL_OPTIONS, hint
 from app.cli.output import print_error, print_line
 from app.config.recorded import recorded_settings, schedule_settings
 from app.config.settings import Settings

@@ -17,8 +17,8 @@ from app.backup.procedures.cluster_restore import RestoreSite, restore_into
 from app.backup.procedures.offline import ObjectList
 from app.backup.procedures.restore_source import RestoreRequest
 from app.cli.backup import checkpoints
-from app.cli.backup.hints import LOCAL_OPTIONS, hint
 from app.cli.backup.reports import object_lines, shown_progress, tier_lines
+from app.cli.hints import LOCAL_OPTIONS, hint
 from app.cli.output import format_harm, format_time, print_error, print_line, print_lines
 from app.config.settings import Settings
 from app.core.cluster.shared_settings import SettingValues

@@ -7,8 +7,8 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from app.cli.admin.client import AdminClient, RequestRefused, ServerUnavailable
-from app.cli.backup.hints import CONNECTION_OPTIONS, hint
 from app.cli.backup.reports import shown_progress
+from app.cli.hints import CONNECTION_OPTIONS, hint
 from app.cli.output import (
     EXIT_INTERRUPTED,
     format_fields,

@@ -22,8 +22,8 @@ from app.backup.stores.catalog import Catalog
 from app.backup.stores.repository import MARKER, BackupListing, Repository
 from app.backup.stores.turnover_file import read_turnover
 from app.cli.backup import damage, keyless, recovery, restore
-from app.cli.backup.hints import DESTINATION_OPTIONS, hint
 from app.cli.backup.reports import shown_progress
+from app.cli.hints import DESTINATION_OPTIONS, hint
 from app.cli.output import format_json, format_table, print_error, print_line, print_lines
 from app.config.settings import Settings
 from app.core.errors import Corrupt, Missing
