@@ -121,7 +121,8 @@ def report_value(message: pb.NodeReport) -> NodeReport:
 
 def _machine_value(message: pb.MachineCheck) -> MachineCheck:
     blocked = tuple(BlockedPorts(one.machine, tuple(one.ports)) for one in message.blocked)
-    return MachineCheck(message.mariadb, message.pending_restart, tuple(message.reached), blocked)
+    hidden = tuple(message.hidden_devices)
+    return MachineCheck(message.mariadb, message.pending_restart, tuple(message.reached), blocked, hidden)
 
 
 def _counts_value(counts: pb.LedgerReport) -> RedundancyCounts:

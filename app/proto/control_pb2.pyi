@@ -256,16 +256,18 @@ class NodeReport(_message.Message):
     def __init__(self, node_id: _Optional[str] = ..., role: _Optional[str] = ..., sent_ms: _Optional[int] = ..., epoch: _Optional[int] = ..., address: _Optional[str] = ..., devices: _Optional[_Iterable[_Union[DeviceReport, _Mapping]]] = ..., ledger: _Optional[_Mapping[str, LedgerReport]] = ..., work: _Optional[_Iterable[_Union[WorkReport, _Mapping]]] = ..., s3_url: _Optional[str] = ..., admin_url: _Optional[str] = ..., certificate: _Optional[str] = ..., directory: _Optional[bool] = ..., unready: _Optional[str] = ..., database: _Optional[str] = ..., database_replicas: _Optional[int] = ..., database_report: _Optional[_Union[DatabaseReport, _Mapping]] = ..., savings: _Optional[_Union[Savings, _Mapping]] = ..., snapshot_warning: _Optional[str] = ..., conditions: _Optional[_Iterable[_Union[Condition, _Mapping]]] = ..., census: _Optional[_Union[CensusReport, _Mapping]] = ..., damaged: _Optional[_Iterable[str]] = ..., node_tls: _Optional[str] = ..., uses_database: _Optional[bool] = ..., space: _Optional[_Union[SpaceSummary, _Mapping]] = ..., zone: _Optional[str] = ..., control_version: _Optional[int] = ..., machine: _Optional[_Union[MachineCheck, _Mapping]] = ...) -> None: ...
 
 class MachineCheck(_message.Message):
-    __slots__ = ("mariadb", "pending_restart", "reached", "blocked")
+    __slots__ = ("mariadb", "pending_restart", "reached", "blocked", "hidden_devices")
     MARIADB_FIELD_NUMBER: _ClassVar[int]
     PENDING_RESTART_FIELD_NUMBER: _ClassVar[int]
     REACHED_FIELD_NUMBER: _ClassVar[int]
     BLOCKED_FIELD_NUMBER: _ClassVar[int]
+    HIDDEN_DEVICES_FIELD_NUMBER: _ClassVar[int]
     mariadb: str
     pending_restart: str
     reached: _containers.RepeatedScalarFieldContainer[int]
     blocked: _containers.RepeatedCompositeFieldContainer[BlockedPorts]
-    def __init__(self, mariadb: _Optional[str] = ..., pending_restart: _Optional[str] = ..., reached: _Optional[_Iterable[int]] = ..., blocked: _Optional[_Iterable[_Union[BlockedPorts, _Mapping]]] = ...) -> None: ...
+    hidden_devices: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, mariadb: _Optional[str] = ..., pending_restart: _Optional[str] = ..., reached: _Optional[_Iterable[int]] = ..., blocked: _Optional[_Iterable[_Union[BlockedPorts, _Mapping]]] = ..., hidden_devices: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class BlockedPorts(_message.Message):
     __slots__ = ("machine", "ports")
