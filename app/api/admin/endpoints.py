@@ -198,9 +198,9 @@ def json_response(content: Mapping[str, Any], status: int = 200) -> Response:
     return Response(json.dumps(content) + "\n", status, content_type="application/json")
 
 
-def error_response(status: int, code: str, message: str) -> Response:
-    """An error as {"error": code, "message": message}."""
-    return json_response({"error": code, "message": message}, status)
+def error_response(status: int, code: str, message: str, detail: str = "") -> Response:
+    """An error as {"error": code, "message": message}. `detail`: see app/core/error_details.py."""
+    return json_response({"error": code, "message": message, **({"detail": detail} if detail else {})}, status)
 
 
 # The OpenAPI 3.1 document.
@@ -220,10 +220,12 @@ _SECURITY: Final = {
 
 
 class ErrorShape(Shape):
-    """Why a request failed. `error`: a code for programs. `message`: text for display."""
+    """Why a request failed. `error`: a code for programs. `message`: text for display. `detail`: only where
+    several causes share a code: NoGateway, NoManager, FileHost or ServerOnly."""
 
     error: str
     message: str
+    detail: str = ""
 
 
 def with_openapi_endpoint(endpoints: Sequence[Endpoint]) -> list[Endpoint]:

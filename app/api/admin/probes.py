@@ -10,6 +10,7 @@ from http import HTTPStatus
 from typing import Any, Final, NamedTuple
 from urllib.parse import parse_qs, quote
 
+from app.core.error_details import FILE_HOST
 from app.core.errors import S3Error, StoreError
 from app.core.health.verdict import HEALTH_HEADER, Verdict
 
@@ -91,7 +92,7 @@ class ProbeApplication:
     def _respond(self, method: str, environ: dict[str, Any]) -> _Response:
         path = environ["PATH_INFO"]
         if path not in ("/health", "/ready", "/metrics"):
-            return _error(404, "NoSuchPath", _NO_ADMIN_API)
+            return _error(404, "NoSuchPath", _NO_ADMIN_API, detail=FILE_HOST)
         if method not in ("GET", "HEAD"):
             return _error(405, "MethodNotAllowed", "This path does not support this method.")
         if path == "/metrics":
@@ -110,5 +111,6 @@ class ProbeApplication:
         return _error(refusal.status, refusal.code, refusal.message)
 
 
-def _error(status: int, code: str, message: str) -> _Response:
-    return _Response(status, f"{json.dumps({'error': code, 'message': message})}\n".encode(), "application/json")
+def _error(status: int, code: str, message: str, **more: str) -> _Response:
+    document = {"error": code, "message": message, **more}
+    return _Response(status, f"{json.dumps(document)}\n".encode(), "application/json")

@@ -28,6 +28,7 @@ from app.cli.admin.policy_warnings import policy_warnings
 from app.cli.admin.spec import AdminCommand
 from app.cli.admin.spec import RequestRefused as RequestRefused
 from app.cli.admin.spec import ServerUnavailable as ServerUnavailable
+from app.cli.hints import with_options
 from app.cli.login.profiles import LoginFailed, has_login
 from app.cli.output import (
     EXIT_INTERRUPTED,
@@ -143,7 +144,7 @@ class AdminClient:
         try:
             return self._send(method, path, body)
         except RequestRefused as error:
-            own = self.own_identity() if str(error).startswith(OWN_KEY_REQUIRED) else None
+            own = self.own_identity() if error.code == OWN_KEY_REQUIRED else None
             if own is None:
                 raise
         self._identity = own
@@ -201,21 +202,20 @@ class AdminClient:
             text = error.read()
             document = json.loads(text)
             code, reason = document["error"], f"{document['error']}: {document['message']}"
+            detail = document.get("detail", "")
         except (ValueError, KeyError, TypeError, OSError, HTTPException):
             if error.code in _BUSY_STATUSES:
                 raise ServerUnavailable(f"{self._endpoint} returned HTTP {error.code}; try again later") from error
             if b"https://" in text and error.code == HTTPStatus.BAD_REQUEST:
                 raise Absent(f"{self._endpoint} uses TLS: begin the endpoint with https://") from error
             self._raise_not_admin_api(f"{error.code}")
-        if code == "NoSuchPath":
+        if code == "NoSuchPath" and not detail:  # otherwise the node has explained it
             reason = f"{code}: {self._endpoint} does not provide {request}"
-            if any(role in document["message"] for role in ("single server", "file host")):  # the node knows better
-                reason = f"{code}: {document['message']}"
-            elif "/v1/cluster/machines" in request:
+            if "/v1/cluster/machines" in request:
                 reason += "; only a cluster that was created by `zapfs node init` has machines"
             elif "/v1/cluster" in request or request.endswith("/profile"):
                 reason += f"; {_NEEDS_DEVICES}"
-        raise (ServerUnavailable if error.code in _BUSY_STATUSES else RequestRefused)(reason) from error
+        raise (ServerUnavailable if error.code in _BUSY_STATUSES else RequestRefused)(reason, code, detail) from error
 
     def _raise_not_admin_api(self, how: str) -> NoReturn:
         raise Absent(f"{self._endpoint} is not a ZapFS admin API ({how}); check the host and port")
@@ -348,7 +348,7 @@ def _send_with_fallback(client: AdminClient, command: AdminCommand, given: argpa
     try:
         return _send_command(client, command, given)
     except RequestRefused as error:
-        if command.fallback is None or not str(error).startswith("NoSuchPath"):
+        if command.fallback is None or error.code != "NoSuchPath":
             raise
     return _send_command(client, command.fallback, given)
 
@@ -450,7 +450,7 @@ def _wait(client: AdminClient, command: AdminCommand, given: argparse.Namespace,
 def _format_response(command: AdminCommand, given: argparse.Namespace, response: Any) -> list[str]:
     """The lines to print for a response."""
     if command.shown is not None:
-        return command.shown(response)
+        return command.shown(with_options(response, vars(given)))
     if response is None:
         return [f"{' '.join(filter(None, (given.subject, given.verb)))}: done"]
     if given.verb.endswith("list"):

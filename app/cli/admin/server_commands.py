@@ -32,7 +32,7 @@ def _missing_bucket(send: SendRequest, given: Arguments) -> Iterator[str]:
     try:
         send("GET", f"/v1/buckets/{given['name']}", None)
     except RequestRefused as error:
-        if str(error).startswith("NoSuchBucket"):
+        if error.code == "NoSuchBucket":
             yield f"bucket {given['name']} does not exist; the setting applies once it is created"
 
 

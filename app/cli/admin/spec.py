@@ -18,7 +18,14 @@ _Content = TypeVar("_Content")
 
 
 class RequestRefused(Exception):
-    """The server responded with an error; the text is its code and message."""
+    """The server responded with an error; the text is its code and message.
+
+    `code`, `detail`: the fields `error` and `detail` of the response; "" without them."""
+
+    def __init__(self, text: str, code: str = "", detail: str = "") -> None:
+        super().__init__(text)
+        self.code = code
+        self.detail = detail
 
 
 class ServerUnavailable(RequestRefused):

@@ -17,7 +17,8 @@ from app.cli.backup.arguments import OBJECT_OPTIONS
 from app.cli.hints import CONNECTION_OPTIONS, hint
 from app.cli.output import EXIT_INTERRUPTED, format_json, format_table, format_time, print_error, print_lines
 from app.config.settings import Settings
-from app.core.backup_destination import INDEXING, parse_destination
+from app.core.backup_destination import parse_destination
+from app.core.errors import Overloaded
 
 _PATH: Final = "/v1/server-backups"
 _COLUMNS: Final = ("key", "size_bytes", "modified_ms")
@@ -97,9 +98,9 @@ def _post(client: AdminClient, verb: str, body: dict[str, Any]) -> Any:
         try:
             return client.request("POST", f"{_PATH}/{verb}", body)
         except ServerUnavailable as error:
-            if INDEXING not in str(error):
+            if error.code != Overloaded.__name__:
                 raise
-            print_error(INDEXING)
+            print_error(f"waiting: {error}")
             time.sleep(1)
 
 

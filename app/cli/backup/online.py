@@ -23,6 +23,7 @@ from app.cli.output import (
 )
 from app.config.settings import Settings
 from app.core.backup_destination import parse_destination
+from app.core.error_details import FILE_HOST
 
 _PATHS: Final = {"backup": "/v1/server-backups", "checkpoint": "/v1/checkpoints"}
 _POLL_SECONDS_MIN: Final = 0.05
@@ -51,7 +52,7 @@ def run(given: argparse.Namespace, settings: Settings) -> int:
             return 0
         return _run_job(client, path, given)
     except RequestRefused as error:
-        is_unsupported = str(error).startswith("NoSuchPath") and "file host" not in str(error)
+        is_unsupported = error.code == "NoSuchPath" and error.detail != FILE_HOST
         print_error(CLUSTER_REFUSALS[given.command] if is_unsupported else str(error))
         return 3 if isinstance(error, ServerUnavailable) else 1
 
@@ -73,7 +74,7 @@ def _run_job(client: AdminClient, path: str, given: argparse.Namespace) -> int:
         print_error(f"stopped waiting; the {job['kind']} continues, and {status} shows its progress")
         return EXIT_INTERRUPTED
     except RequestRefused as error:
-        if not str(error).startswith("AccessDenied"):
+        if error.code != "AccessDenied":
             raise
         print_error(
             f"the {job['kind']} was started, but its result is unknown because this user cannot read its status. "

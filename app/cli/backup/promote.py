@@ -30,7 +30,7 @@ def run(client: AdminClient, given: argparse.Namespace) -> int:
     try:
         preview = client.request("GET", f"{_PATH}/promotion{query}")
     except RequestRefused as error:
-        if not str(error).startswith("NoSuchPath"):
+        if error.code != "NoSuchPath":
             raise
         return _promote_unchecked(client, given)
     if not (given.dry_run or given.force) and all(harm["allowed"] for harm in preview["harm"]):

@@ -19,6 +19,7 @@ from app.cli.output import (
     print_lines,
 )
 from app.core.cluster.site import FOLLOWER, FORMER, HANDOVER
+from app.core.error_details import NO_GATEWAY
 from app.core.harm import Harm, consent_flag, parse_kinds
 from app.core.model import iso_time
 from app.core.sizes import parse_size
@@ -41,7 +42,7 @@ def site_status(client: AdminClient) -> Json | None:
     try:
         status: Json = client.request("GET", _PATH)
     except RequestRefused as error:
-        if str(error).startswith(("NoSuchPath", "AccessDenied", "Unavailable: This request needs a gateway")):
+        if error.code in ("NoSuchPath", "AccessDenied") or error.detail == NO_GATEWAY:
             return None
         raise
     return status if status["role"] else None

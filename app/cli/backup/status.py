@@ -6,6 +6,7 @@ from typing import Any, Final, NamedTuple
 from app.cli.admin.client import AdminClient, RequestRefused
 from app.cli.backup.site import site_status, status_lines
 from app.cli.output import format_fields, format_json, format_table, print_lines
+from app.core.error_details import NO_GATEWAY
 
 _JOB_COLUMNS: Final = ("kind", "started_ms", "state", "phase", "done_bytes", "total_bytes", "destination", "error")
 _NO_PHASE: Final = dict.fromkeys(("phase", "done_bytes", "total_bytes"))  # these describe only the last phase
@@ -28,7 +29,7 @@ def backup_status(client: AdminClient) -> Json:
     try:
         status = client.request("GET", "/v1/server-backups")
     except RequestRefused as error:
-        if not str(error).startswith(("NoSuchPath", "Unavailable: This request needs a gateway")):
+        if error.code != "NoSuchPath" and error.detail != NO_GATEWAY:
             raise
         status, kinds = {}, [_Schedule("objects", note=f"unknown: {error}"), *_database(client)]
     else:
@@ -76,12 +77,12 @@ def _checkpoints(client: AdminClient) -> list[_Schedule]:
     try:
         return [_of_server("checkpoint", client.request("GET", "/v1/checkpoints"))]
     except RequestRefused as error:
-        return _database(client) if str(error).startswith("NoSuchPath") else _unknown("checkpoint", error)
+        return _database(client) if error.code == "NoSuchPath" else _unknown("checkpoint", error)
 
 
 def _unknown(kind: str, error: RequestRefused) -> list[_Schedule]:
     """Each kind has its own permission, and a gateway of 0.4.0 serves only one kind."""
-    return [] if str(error).startswith("NoSuchPath") else [_Schedule(kind, note=f"unknown: {error}")]
+    return [] if error.code == "NoSuchPath" else [_Schedule(kind, note=f"unknown: {error}")]
 
 
 def _control_state(client: AdminClient) -> list[_Schedule]:

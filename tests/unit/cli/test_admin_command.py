@@ -246,6 +246,7 @@ def http(status, content, *headers):
             1,
             "does not provide GET /v1/iam/users",
         ),
+        (http("404 Not Found", '{"error": "NoSuchPath", "message": "why", "detail": "FileHost"}'), 1, "Path: why"),
         (http("200 OK", "{}"), 0, ""),
     ],
 )

@@ -23,6 +23,7 @@ from app.api.admin.routing.peers import AdminPeers, describe_failures
 from app.api.admin.routing.receiver import IS_FORWARDED, Environ, Receiver, serve_locally
 from app.api.admin.routing.relay import CallerRequest, NodeFailed, Reply
 from app.core import limits
+from app.core.error_details import NO_GATEWAY, NO_MANAGER, SERVER_ONLY
 from app.core.errors import S3Error
 from app.ports.nodes import GATEWAY, MANAGER, AdminNode
 
@@ -99,7 +100,7 @@ class _Router:
             is_page = self._deps.forwards_console and (path.endswith("/") or "/console/" in f"{path}/")
             return self._forward(environ, self._peers.others(MANAGER)) if is_page else None
         if reason := _SERVER_ONLY.get(path.split("/")[2]):
-            return error_response(404, "NoSuchPath", reason)
+            return error_response(404, "NoSuchPath", reason, SERVER_ONLY)
         if environ["REQUEST_METHOD"] == "GET" and (views.find_view(path) or path in views.OWN_PATHS):
             return self._show(environ)
         try:
@@ -259,4 +260,5 @@ def _outcome_unknown(node: AdminNode, error: NodeFailed) -> Response:
 
 def _unavailable(kind: str, reasons: Mapping[str, str]) -> Response:
     cause = f"there is no response from {describe_failures(reasons)}" if reasons else f"no {kind} is up"
-    return error_response(503, "Unavailable", f"This request needs a {kind}, but {cause}. {_NEXT_STEPS[kind]}")
+    message = f"This request needs a {kind}, but {cause}. {_NEXT_STEPS[kind]}"
+    return error_response(503, "Unavailable", message, NO_GATEWAY if kind == GATEWAY else NO_MANAGER)
