@@ -1,7 +1,6 @@
 """Opens a new version of the shared settings on a manager, and records it in the roster."""
 
 from collections.abc import Callable, Iterator
-from contextlib import suppress
 from dataclasses import replace
 
 from app.adapters.cluster.sealed_settings import open_settings
@@ -49,7 +48,17 @@ class SettingsDesk:
 
 def rotation_conditions(sealer: Sealer, sealed: SealedSettings) -> Iterator[Condition]:
     """Only the command takes the next step of a rotation, so an interrupted one would otherwise stay unnoticed."""
-    with suppress(Corrupt):  # there are no settings, or none that a rotation could have published
-        if names := open_settings(sealer, sealed.full).secrets.rotating:
-            message = f"the rotation of {', '.join(names)} has not ended, so the old secrets are still accepted"
-            yield codes.ROTATION_UNFINISHED(message)
+    if not sealed.full:
+        return
+    try:
+        names = open_settings(sealer, sealed.full).secrets.rotating
+    except Corrupt as error:
+        yield codes.CHECK_FAILED(
+            f"this manager cannot read the shared settings, so an unfinished rotation would stay unnoticed: {error}",
+            subject="shared settings",
+            remedy="run `zapfs node run --check` on its machine, which needs the release and master keys of the others",
+        )
+        return
+    if names:
+        message = f"the rotation of {', '.join(names)} has not ended, so the old secrets are still accepted"
+        yield codes.ROTATION_UNFINISHED(message)

@@ -107,12 +107,15 @@ class ActivityShape(Shape):
 
 class WaitingShape(Shape):
     """The uploads that are waiting for their turn at one node. `resource`: what limits them: disks, network, database,
-    processors or memory; "" while none waits. `refused`: those that got SlowDown since the node was started."""
+    processors or memory; "" while none waits. `refused`: those that got SlowDown since the node was started.
+    `downloads`: those that wait for memory. `deletions`: those that wait for the database."""
 
     node: str
     uploads: int
     resource: str
     refused: int
+    downloads: int = 0
+    deletions: int = 0
 
 
 class HistoryShape(ViewShape):

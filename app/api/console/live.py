@@ -73,7 +73,7 @@ def _waiting(nodes: Sequence[Mapping[str, Any]]) -> Mapping[str, Any] | None:
     """The sums over the nodes, and what limits the one with the most waiting uploads. None before 0.6.0."""
     if not nodes:
         return None
-    sums = {name: sum(node[name] for node in nodes) for name in ("uploads", "refused")}
+    sums = {name: sum(node.get(name, 0) for node in nodes) for name in ("uploads", "refused", "downloads", "deletions")}
     return {**sums, "resource": max(nodes, key=lambda node: node["uploads"])["resource"]}
 
 

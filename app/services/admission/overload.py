@@ -5,7 +5,7 @@ from typing import Final, NamedTuple
 
 from app.core.health import codes
 from app.core.health.conditions import Condition
-from app.ports.admission import NEW_UPLOAD, PROCESSORS, Overload, SharedLoad
+from app.ports.admission import DELETION, DOWNLOAD, NEW_UPLOAD, PROCESSORS, Overload, SharedLoad
 
 LOAD_FRESH_MS: Final = 3_000  # a worker with uploads publishes ten times a second, unless it was killed or stopped
 _LONG_WAIT_SECONDS: Final = 10.0  # a shorter wait is the normal queue of a client with many parallel uploads
@@ -22,11 +22,13 @@ def extended_overload(known: Overload, waited_s: float, now_ms: int) -> Overload
 
 
 class Waiting(NamedTuple):
-    """The uploads that wait at a node."""
+    """The requests that wait at a node."""
 
     uploads: int
     resource: str  # the one of RESOURCES that limits them; "" while none waits
     refused: int  # since the node was started
+    downloads: int = 0
+    deletions: int = 0
 
 
 class OverloadReport:
@@ -42,7 +44,8 @@ class OverloadReport:
         uploads = sum(each.waiting for each in self._shared.others() if now_ms - each.at_ms < LOAD_FRESH_MS)
         new = self._shared.count_waiting(NEW_UPLOAD)
         resource = PROCESSORS if new > uploads else self._shared.resource if uploads else ""
-        return Waiting(uploads + new, resource, self._shared.refusals())
+        downloads, deletions = map(self._shared.count_waiting, (DOWNLOAD, DELETION))
+        return Waiting(uploads + new, resource, self._shared.refusals(), downloads, deletions)
 
     def conditions(self) -> Iterator[Condition]:
         """Never waits."""

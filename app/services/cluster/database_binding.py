@@ -59,7 +59,7 @@ class DatabaseBinding:
         self._cluster = cluster
         self._sources = sources
         self._hooks = hooks
-        self._shared = SharedDatabaseCheck(database, hooks.other_gateways)
+        self._shared = SharedDatabaseCheck(database, hooks.other_gateways, self._is_node)
         self._refusal = ""
         self._was_verified = False  # by the last check
         self._proposed_id = ""  # for the database, until `created` has been called
@@ -203,7 +203,11 @@ class DatabaseBinding:
             self._hooks.sleep(_ACTIVITY_SECONDS)
             if self._database.activity() != before:
                 text = "This database is in use by gateways that follow other managers."
-                raise CommandRefused("InvalidInput", f"{text} Set metadata_url to a copy of it, or stop them first.")
+                step = "Stop them first" if self._is_node() else "Set metadata_url to a copy of it, or stop them first"
+                raise CommandRefused("InvalidInput", f"{text} {step}.")
+
+    def _is_node(self) -> bool:
+        return bool(self._cluster.state().roster.revision)
 
     def _end_isolation(self) -> None:
         state = self._cluster.state()

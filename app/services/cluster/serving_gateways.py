@@ -15,9 +15,11 @@ SETTLE_SECONDS: Final = HEARTBEAT_SECONDS_MAX + 2 * HEARTBEAT_SECONDS
 """After this time, heartbeats show that a gateway has stopped or has lost its database."""
 _QUIET_SECONDS: Final = 2 * HEARTBEAT_SECONDS  # a new leader has heard all gateways by then
 _UNVERIFIED: Final = "checking that the other gateways use the same metadata database"
-_COPY: Final = (
-    "the metadata database shows no activity of the other gateways, so it may be a copy. Correct metadata_url, or stop "
-    f"them and run `{ACCEPT_COMMAND}`"
+_COPY: Final = "the metadata database shows no activity of the other gateways, so it may be a copy"
+_CORRECT_URL: Final = f"Correct metadata_url, or stop them and run `{ACCEPT_COMMAND}`"
+_COMPARE_MEMBERS: Final = (
+    "Check with `zapfs database members` that this machine's database member belongs with theirs, or stop those "
+    f"machines and run `{ACCEPT_COMMAND}`"
 )
 
 
@@ -93,9 +95,13 @@ class SharedDatabaseCheck:
     """Verifies once after a start that this gateway shares its database with those that are already serving.
 
     The dump of an idle cluster has the right id and position. Only the missing activity shows that it is a copy.
+    `is_node`: whether `zapfs node` runs the cluster, and so sets metadata_url itself.
     """
 
-    def __init__(self, database: ClusterDatabase, other_gateways: Callable[[], OtherGateways | None]) -> None:
+    def __init__(
+        self, database: ClusterDatabase, other_gateways: Callable[[], OtherGateways | None], is_node: Callable[[], bool]
+    ) -> None:
+        self._is_node = is_node
         self._database = database
         self._other_gateways = other_gateways
         self._leases: dict[str, object] = {}
@@ -109,7 +115,8 @@ class SharedDatabaseCheck:
         if others.has_same_address or not (others.serving or self._is_copy):
             self.end()
         elif others.serving:
-            self._database.suspend(WrongDatabase(_COPY) if self._is_copy else DatabaseUnverified(_UNVERIFIED))
+            copy = f"{_COPY}. {_COMPARE_MEMBERS if self._is_node() else _CORRECT_URL}"
+            self._database.suspend(WrongDatabase(copy) if self._is_copy else DatabaseUnverified(_UNVERIFIED))
             leases = self._database.activity()
             self._is_copy |= others.is_settled
             if any(self._leases.setdefault(name, leases.get(name)) != leases.get(name) for name in others.serving):

@@ -10,7 +10,7 @@ from app.adapters.shared_load import MappedLoad
 from app.core import limits
 from app.core.errors import S3Error
 from app.core.limits import CHUNK_BYTES_MAX, KIB, MIB
-from app.ports.admission import NEW_UPLOAD
+from app.ports.admission import DELETION, DOWNLOAD, NEW_UPLOAD
 from app.services.admission import bottleneck, uploads, window
 from app.services.admission.bottleneck import Bottleneck
 from app.services.admission.overload import OverloadReport, extended_overload
@@ -183,7 +183,13 @@ def test_the_wait_of_a_new_connection_counts_towards_the_stated_wait(node):
 def test_new_connections_count_as_uploads_that_wait_for_the_processors(node):
     node.workers[0]._shared.set_waiting(NEW_UPLOAD, 3)
     node.workers[1]._shared.set_waiting(NEW_UPLOAD, 4)
-    assert node.report.waiting() == (7, "processors", 0)
+    assert node.report.waiting() == (7, "processors", 0, 0, 0)
+
+
+def test_waiting_downloads_and_deletions_are_reported(node):
+    node.workers[0]._shared.set_waiting(DOWNLOAD, 3)
+    node.workers[1]._shared.set_waiting(DELETION, 4)
+    assert (node.report.waiting().downloads, node.report.waiting().deletions) == (3, 4)
 
 
 def test_a_stopping_worker_serves_its_queue_for_a_while_and_then_refuses_the_rest(node):

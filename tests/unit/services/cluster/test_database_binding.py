@@ -19,6 +19,7 @@ from app.core import limits
 from app.core.cluster import ClusterState, Command, Outcome, apply
 from app.core.cluster.commands import FoundCluster, RaiseFormats, RecordDatabase
 from app.core.cluster.database import DatabaseMark
+from app.core.cluster.machines import Roster
 from app.core.cluster.origin import Origin
 from app.core.cluster.state import DATABASE_POSITIONS
 from app.core.errors import CommandRefused, Unavailable, WrongDatabase
@@ -317,6 +318,17 @@ def test_database_is_called_a_copy_only_after_the_other_gateways_had_time_to_wri
     with pytest.raises(WrongDatabase, match="may be a copy"):
         spare.write()
     assert [call.args[:2] for call in spare.log.call_args_list] == [("error", "database refused")]
+
+
+@pytest.mark.parametrize("is_node", [False, True])
+def test_only_separate_roles_are_advised_to_correct_the_address_of_a_copy(copies: Copies, is_node: bool) -> None:
+    if is_node:
+        copies.managers._state = replace(copies.managers.state(), roster=Roster(1))
+    spare = copies.start("old.db")
+    copies.managers.serving = ["live"]
+    spare.run(60)
+    reason = spare.binding.unbound_reason()
+    assert ("may be a copy" in reason, "metadata_url" in reason) == (True, not is_node)
 
 
 def test_only_a_hint_is_read_from_a_wrong_database(copies: Copies) -> None:
