@@ -12,8 +12,9 @@ from typing import Any, Final, TextIO
 from app.config import values
 from app.core.foreign_text import Verbatim, printable
 from app.core.harm import Harm, consent_flag
+from app.core.health.causes import explain
 from app.core.health.codes import DATA_DIR_SHARES_DISK
-from app.core.health.conditions import CRITICAL
+from app.core.health.conditions import CRITICAL, READS, WRITES
 from app.core.health.verdict import Verdict
 from app.core.limits import TIB
 from app.core.sizes import rounded_size
@@ -203,6 +204,7 @@ def format_status(response: Row) -> list[str]:
     nodes = {state: [one for one, its in response["nodes"].items() if its == state] for state in _NODE_STATES}
     states = ", ".join(f"{devices[state]} {state}" for state in ("in", "waiting", "draining", "out") if devices[state])
     filled = f"{devices['filled_percent']} % of {format_size(devices['bytes_total'])} used"
+    is_unreported = bool(devices["in"]) and not devices["bytes_total"]  # as without a leader
     lines = [
         f"cluster     {response['cluster_id'] or 'not bootstrapped yet'}",
         f"epoch       {response['epoch']}, control state version {response['version']}",
@@ -215,7 +217,7 @@ def format_status(response: Row) -> list[str]:
         f"nodes       {_nodes(nodes)}",
         f"releases    {_releases(response.get('releases', {}))}",
         *_node_tls(response.get("node_tls")),
-        f"devices     {states or 'none'}; {filled}",
+        f"devices     {states or 'none'}; {'their use is unknown' if is_unreported else filled}",
         *_capacity(devices, response, 12),
         *_space(response.get("space"), 12),
         *_savings(response, 12),
@@ -224,28 +226,35 @@ def format_status(response: Row) -> list[str]:
     ]
     profiles = [_of(one, _PROFILE_COLUMNS) for one in response["profiles"]]
     work = [_of(one, _WORK_COLUMNS) | _pace(one) for one in response["work"]]
+    if is_unreported:
+        profiles = [one | dict.fromkeys(_CHUNK_COLUMNS, "unknown") for one in profiles]
+        work = [one | dict.fromkeys((*_WORK_COLUMNS[1:], "rate", "eta"), "unknown") for one in work]
     return [*lines, *format_table(profiles), "", *format_table(work)]
 
 
 def format_health(status: Row, width: int) -> list[str]:
-    """The verdict, and each problem with its next step. Releases before 0.4.0 send only warnings."""
+    """The verdict, and each problem with its next step, causes first. Releases before 0.4.0 send only warnings."""
     if "health" not in status:
         return ["warning".ljust(width) + line for line in status.get("warnings", ())]
     verdict = Verdict.from_json(status["health"])
     lines = ["health".ljust(width) + verdict.state + (f" ({', '.join(verdict.codes)})" if verdict.codes else "")]
-    if not (verdict.readable and verdict.writable):
-        lines.append("objects".ljust(width) + format_access(verdict))
-    for problem in verdict.problems:
+    lines += ["objects".ljust(width) + line for line in format_access(verdict)]
+    for problem, _, is_consequence, next_step in explain(verdict.problems):
         label = CRITICAL if problem.severity == CRITICAL else "warning"
-        lines += [label.ljust(width) + problem.message, "  next step".ljust(width) + problem.remedy]
+        if is_consequence:
+            lines.append("  effect".ljust(width) + f"{label}: {problem.message}")
+        else:
+            lines.append(label.ljust(width) + problem.message)
+        lines += ["  next step".ljust(width) + next_step] if next_step else []
     for advice in (each for each in verdict.conditions if each.code == DATA_DIR_SHARES_DISK.code):
         lines += ["advice".ljust(width) + advice.message, "  next step".ljust(width) + advice.remedy]
     return lines
 
 
-def format_access(verdict: Verdict) -> str:
-    """The fields `readable` and `writable`."""
-    return f"readable: {format_cell(verdict.readable)}, writable: {format_cell(verdict.writable)}"
+def format_access(verdict: Verdict) -> list[str]:
+    """A line on reads and writes, unless both are known to work."""
+    reads, writes = verdict.access(READS), verdict.access(WRITES)
+    return [] if reads == writes == "yes" else [f"readable: {reads}, writable: {writes}"]
 
 
 def _capacity(capacity: Row, status: Row, width: int) -> list[str]:
@@ -408,17 +417,8 @@ def _releases(releases: Mapping[str, str]) -> str:
     return ", ".join(f"{text} on {counts[text]}" for text in sorted(counts, reverse=True)) or "unknown"
 
 
-_PROFILE_COLUMNS = (
-    "number",
-    "storage_class",
-    "in_force",
-    "redundancy",
-    "full",
-    "reduced",
-    "critical",
-    "lost",
-    "unswept",
-)
+_CHUNK_COLUMNS = ("full", "reduced", "critical", "lost", "unswept")
+_PROFILE_COLUMNS = ("number", "storage_class", "in_force", "redundancy", *_CHUNK_COLUMNS)
 _WORK_COLUMNS = ("kind", "done", "waiting", "errors")
 
 
@@ -505,7 +505,7 @@ def _since(text: str, level: str, response: Row) -> str:
     if response["done_ms"]:
         pieces.append(f"ETA {_clock(response['done_ms'])}")
     elif has_stalled(response["restored_percent"], response["done_ms"]):
-        pieces.append("no progress: the remaining work may be waiting for a disk or host")
+        pieces.append("no progress: the remaining work may be waiting for a disk, a host or free space")
     return ", ".join(pieces)
 
 
@@ -513,7 +513,7 @@ def _next_failure(response: Row) -> str:
     spare = response["disks_may_fail"]
     data = response.get("data_disks_may_fail", spare)
     if response["redundancy"] == "lost":
-        return "some objects are unreadable: bring the unavailable disks back online, then run `zapfs admin loss list`"
+        return "some objects are unreadable; `zapfs admin loss list` shows them"
     if response.get("converting"):
         return "objects that have not moved to the devices yet will be lost if the disk of the data directory fails"
     if not response.get("may_fail_known", True):

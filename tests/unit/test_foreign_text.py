@@ -96,7 +96,9 @@ def test_console_formats_only_the_next_step_as_a_command(cluster):
 def test_templates_format_commands_only_in_next_steps_and_own_texts():
     pages = "".join(path.read_text() for path in (ROOT / "app/api/console/templates").rglob("*.html"))
     sources = set(re.findall(r"(\S+) ?\| ?with_code", pages))
-    assert {one for one in sources if not re.fullmatch(r'say\("[\w.]+"\)|[\w.]+\.(remedy|next_failure)', one)} == set()
+    assert {
+        one for one in sources if not re.fullmatch(r'say\("[\w.]+"\)|[\w.]+\.(remedy|next_step|next_failure)', one)
+    } == set()
 
 
 def test_quoted_text_has_no_backtick_and_can_be_read_exactly():

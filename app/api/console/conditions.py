@@ -10,7 +10,8 @@ from app.api.console.context import ApiError, ConsoleContext
 from app.api.console.operations.forms import chosen_action, refusals_shown_on, text
 from app.api.console.texts import say
 from app.core.durations import parse_duration
-from app.core.health.conditions import Condition
+from app.core.health.causes import explain
+from app.core.health.conditions import READS, WRITES, Condition
 from app.core.health.silences import SILENCEABLE
 from app.core.health.verdict import Verdict
 from app.core.limits import REASON_CHARS_MAX
@@ -39,6 +40,8 @@ def show_conditions(console: ConsoleContext) -> Any:
         "health/conditions.html",
         tabs=_tabs(console),
         verdict=verdict,
+        findings=explain(verdict.conditions),
+        access={"reads": verdict.access(READS), "writes": verdict.access(WRITES)},
         silences=response["silences"],
         choices=_silence_choices(verdict.conditions),
         reason_max=REASON_CHARS_MAX,

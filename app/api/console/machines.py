@@ -4,7 +4,7 @@ For a cluster it shows zones, hosts and disks. For a single server it shows the 
 """
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
 from urllib.parse import quote
@@ -17,6 +17,7 @@ from app.api.console.context import ApiError, ConsoleContext
 from app.api.console.texts import say, texts_below
 from app.core.errors import Unavailable
 from app.core.health import codes
+from app.core.health.causes import PlacedCondition, explain
 from app.core.health.conditions import CRITICAL
 from app.core.health.verdict import HEALTHY, Verdict, kind_of
 from app.core.limits import MIB
@@ -25,6 +26,7 @@ from app.core.sizes import parse_size
 Row = Mapping[str, Any]
 _HOME: Final = "/machines"
 _DISKS_LARGE: Final = 60  # from more disks on, the picture is drawn smaller
+_CAUSES_MAX: Final = 3  # in the banner
 _BADGE_KINDS: Final = {"full": "good", "reduced": "warn", "critical": "bad", "lost": "bad", "unknown": "plain"}
 """Level of redundancy -> the colour that goes with its word."""
 
@@ -59,6 +61,15 @@ class Headline(NamedTuple):
     next_failure: str
     level: str
     is_problem: bool
+    findings: Sequence[PlacedCondition] = ()
+
+    @property
+    def causes(self) -> str:
+        """The first causes as a sentence; "" if no condition follows from another."""
+        messages = [one.condition.message for one in self.findings if one.is_cause]
+        more = len(messages) - _CAUSES_MAX
+        listed = [*messages[:_CAUSES_MAX], *([say("machines.more_troubles", count=more)] if more > 0 else [])]
+        return say("machines.causes", causes="; ".join(listed)) if listed else ""
 
 
 class Status(NamedTuple):
@@ -206,7 +217,9 @@ def headline(health: Row, redundancy: Row, unit: str, *, is_cluster: bool) -> He
             text += " " + say("machines.may_fail.unverified")
         if data > may_fail:
             text += " " + say("machines.may_fail.metadata", count=data)
-    return Headline(kind, say(f"machines.verdict.{level}"), text, level, bool(verdict.problems))
+    return Headline(
+        kind, say(f"machines.verdict.{level}"), text, level, bool(verdict.problems), explain(verdict.conditions)
+    )
 
 
 def _zones(hosts: Iterable[Row], devices: Iterable[Row]) -> dict[str, list[Host]]:

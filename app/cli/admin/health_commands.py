@@ -4,8 +4,10 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from app.cli.admin.spec import AdminCommand, Arguments, RequestBody, SendRequest, given_fields
+from app.cli.hints import with_options
 from app.cli.output import Row, format_access, format_json, format_size, format_table, format_time, print_lines
 from app.core.durations import parse_duration
+from app.core.health.causes import explain
 from app.core.health.conditions import CRITICAL, UNKNOWN, WARNING
 from app.core.health.verdict import HEALTHY, Verdict
 
@@ -16,7 +18,7 @@ _EXIT_CODES: Final = {HEALTHY: 0, WARNING: 1, CRITICAL: 2, UNKNOWN: 3}  # as for
 def _check(send: SendRequest, given: Arguments) -> int:
     change = next((name for name in ("silence", "unsilence") if given[name] is not None), "")
     response = send("POST", f"{_HEALTH}/{change}", _silence(given, change)) if change else send("GET", _HEALTH, None)
-    print_lines([format_json(response)] if given["json"] else _format_check(response))
+    print_lines([format_json(response)] if given["json"] else _format_check(with_options(response, given)))
     return _EXIT_CODES.get(response["state"], _EXIT_CODES[UNKNOWN])
 
 
@@ -51,14 +53,13 @@ def _silence(given: Arguments, change: str) -> RequestBody:
 
 def _format_check(response: Row) -> list[str]:
     verdict = Verdict.from_json(response)
-    lines = [verdict.state] if verdict.readable and verdict.writable else [verdict.state, format_access(verdict)]
-    for one in verdict.conditions:
-        lines += [
-            "",
-            f"{one.severity:9} {_name(one.code, one.subject)}",
-            f"  {one.message}",
-            f"  next step: {one.remedy}",
-        ]
+    lines = [verdict.state, *format_access(verdict)]
+    for one, _, is_consequence, next_step in explain(verdict.conditions):
+        indent = "  " * is_consequence
+        heading = f"{indent}{one.severity:9} {_name(one.code, one.subject)}{' (consequence)' * is_consequence}"
+        lines += [*([] if is_consequence else [""]), heading, f"{indent}  {one.message}"]
+        if step := next_step if is_consequence else one.remedy:
+            lines.append(f"{indent}  next step: {step}")
     for each in response["silences"]:
         until = f" until {format_time(each['until_ms'])}" if each["until_ms"] else ""
         since = f"since {format_time(each['since_ms'])}{until}"

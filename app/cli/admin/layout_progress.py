@@ -1,8 +1,11 @@
 """Decides for --wait whether a drain or a conversion has achieved its purpose."""
 
+from contextlib import suppress
+from functools import lru_cache
 from typing import Any
+from urllib.parse import quote
 
-from app.cli.admin.spec import SendRequest
+from app.cli.admin.spec import RequestRefused, SendRequest
 from app.cli.output import ProgressReport, WorkFailed, format_conversion
 
 
@@ -26,13 +29,33 @@ def drain_outcome(send: SendRequest, response: Any) -> ProgressReport:
 
 
 def conversion_outcome(send: SendRequest, response: Any) -> ProgressReport:
-    """Done when every object is converted. The share is that of the class's chunks with the new profile."""
+    """Done when every object is converted."""
     if response is None:
         return None
     status, name = send("GET", "/v1/cluster", None), response["conversion"]["storage_class"]
     now = next((one for one in status["conversions"] if one["storage_class"] == name), response["conversion"])
     if now["finished"] and now["problem"]:
         raise WorkFailed(format_conversion(now))
+    if now["finished"]:
+        return None
+    versions, size = _stored(send)
     rows = [one for one in status["profiles"] if one["storage_class"] == name]
-    share = sum(one["full"] for one in rows if one["in_force"]) / max(1, sum(one["full"] for one in rows))
-    return None if now["finished"] else (min(0.99, share), format_conversion(now))
+    shares = (
+        now["checked"] / versions if versions else 0,
+        now["converted_bytes"] / size if size else 0,  # a further pass counts the versions from 0
+        # For a user who may not list buckets. It lags, because only sweeps count chunks.
+        sum(one["full"] for one in rows if one["in_force"]) / max(1, sum(one["full"] for one in rows)),
+    )
+    return min(0.99, max(shares)), format_conversion(now)
+
+
+@lru_cache(maxsize=1)
+def _stored(send: SendRequest) -> tuple[int, int]:
+    """The number and the size of all versions when the wait began; 0 if the buckets cannot be listed."""
+    with suppress(RequestRefused):
+        pages = [send("GET", "/v1/buckets", None)]
+        while pages[-1]["next"]:
+            pages.append(send("GET", f"/v1/buckets?after={quote(pages[-1]['next'], '')}", None))
+        buckets = [bucket for page in pages for bucket in page["buckets"]]
+        return sum(one["objects"] for one in buckets), sum(one["bytes"] + one["part_bytes"] for one in buckets)
+    return 0, 0

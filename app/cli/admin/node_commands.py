@@ -32,7 +32,7 @@ def format_machines(listing: Listing) -> list[str]:
     lines = [*format_table(rows), "", *_outage(listing), listing["summary"], *_problems(listing)]
     if listing.get("waiting_for"):
         lines.append(f"in progress: {listing['waiting_for']}")
-    lines += _pending_restarts(listing)
+    lines += _pending_restarts(listing) + _hidden_devices(listing)
     if listing.get("restarting"):
         lines.append(f"to be restarted: {', '.join(listing['restarting'])}")
     for name, groups in listing.get("differing_settings", {}).items():
@@ -73,6 +73,15 @@ def _pending_restarts(listing: Listing) -> list[str]:
         names = "--all" if pending == listing["machines"] else " ".join(machine["name"] for machine in pending)
         lines.append(f"to restart them one at a time, run `zapfs admin node restart {names} --wait`")
     return lines
+
+
+def _hidden_devices(listing: Listing) -> list[str]:
+    return [
+        f"{machine['name']}: --devices overrides the setting `devices`, so it does not use "
+        f"{', '.join(machine['hidden_devices'])}; add them to that flag, and start the machine again"
+        for machine in listing["machines"]
+        if machine.get("hidden_devices")
+    ]
 
 
 def _device(device: Mapping[str, Any]) -> str:

@@ -34,7 +34,7 @@ OBJECTS_LOST: Final = ConditionKind(
     "objects_lost",
     CRITICAL,
     "the redundancy of objects is lost",
-    "bring the unavailable disks and hosts back online, then run `zapfs admin loss list`",
+    "bring back any disks and hosts that are down, then run `zapfs admin loss list`",
     has_field=True,
 )
 SHARD_UNAVAILABLE: Final = ConditionKind(
@@ -153,14 +153,14 @@ REDUNDANCY_CRITICAL: Final = ConditionKind(
     "redundancy_critical",
     CRITICAL,
     "the redundancy of objects is critical",
-    "bring the unavailable disks and hosts back online, and do not stop working ones",
+    "fix the disks and hosts that are down or full, and do not stop working ones",
     has_field=True,
 )
 WRITES_UNAVAILABLE: Final = ConditionKind(
     "writes_unavailable",
     CRITICAL,
     "too few devices are up and have free space to store new objects",
-    "bring the unavailable disks and hosts back online, delete objects, or add disks",
+    "bring back any disks and hosts that are down. If disks are full, add disks or delete objects",
     blocks=WRITES,
     has_field=True,
 )

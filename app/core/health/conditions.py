@@ -5,6 +5,8 @@ from dataclasses import dataclass
 from enum import Flag, auto
 from typing import Final
 
+from app.core.health.steps import NextStep
+
 CRITICAL: Final = "critical"
 UNKNOWN: Final = "unknown"
 WARNING: Final = "warning"
@@ -41,6 +43,18 @@ class Condition:
     subject: str
     message: str
     remedy: str
+
+
+@dataclass(frozen=True, slots=True)
+class AdvisedCondition(Condition):
+    """A condition whose remedy is the text of these steps. Only the status has such, so no heartbeat carries one."""
+
+    steps: tuple[NextStep, ...]
+
+
+def steps_of(condition: Condition) -> tuple[NextStep, ...]:
+    """Empty if its remedy is a fixed text."""
+    return condition.steps if isinstance(condition, AdvisedCondition) else ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -4,7 +4,8 @@ from collections.abc import Iterable, Mapping
 from dataclasses import asdict, dataclass, fields, replace
 from typing import Any, Final
 
-from app.core.health.codes import CHECK_FAILED, KINDS
+from app.core.health.causes import explain
+from app.core.health.codes import CENSUS_INCOMPLETE, CHECK_FAILED, KINDS, NO_LEADER
 from app.core.health.conditions import (
     CRITICAL,
     INFO,
@@ -14,10 +15,13 @@ from app.core.health.conditions import (
     UNKNOWN,
     WARNING,
     WRITES,
+    AdvisedCondition,
     Blocks,
     Condition,
     ConditionKind,
+    steps_of,
 )
+from app.core.health.steps import Action, NextStep
 
 HEALTHY: Final = "healthy"
 STATES: Final = (*SEVERITIES[:-1], HEALTHY)
@@ -72,16 +76,50 @@ class Verdict:
         """The status field `warnings`: the problems that no other field reports."""
         return [line_of(each) for each in self.problems if not (kind_of(each).has_field or each in self._obstacles)]
 
+    @property
+    def may_lack_writes(self) -> bool:
+        """Whether objects may have been written that the remaining machines lack. Only a leader can find out."""
+        return {NO_LEADER.code, CENSUS_INCOMPLETE.code} <= set(self.codes)
+
+    def access(self, kind: Blocks) -> str:
+        """Whether READS or WRITES work: yes, no or unknown. `readable` and `writable` cannot express the last."""
+        if not (self.readable if kind is READS else self.writable):
+            is_known = any(each.severity != UNKNOWN and kind in kind_of(each).blocks for each in self.conditions)
+            return "no" if is_known else UNKNOWN
+        return UNKNOWN if kind is READS and self.may_lack_writes else "yes"
+
     def as_json(self) -> dict[str, Any]:
         """The status field `health`."""
-        return {**asdict(self), "conditions": [asdict(each) for each in self.conditions]}
+        effects = {one.condition for one in explain(self.conditions) if one.is_consequence}
+        return {
+            **{name: getattr(self, name) for name in ("state", "ready", "readable", "writable")},
+            "reads": self.access(READS),
+            "writes": self.access(WRITES),
+            "conditions": [
+                {**asdict(each), "steps": list(map(_step_json, steps_of(each))), "is_consequence": each in effects}
+                for each in self.conditions
+            ],
+        }
 
     @classmethod
     def from_json(cls, health: Mapping[str, Any]) -> "Verdict":
         """Read the status field `health`, ignoring fields that a later release adds."""
-        names = [field.name for field in fields(Condition)]
-        conditions = tuple(Condition(*(each[name] for name in names)) for each in health["conditions"])
+        conditions = tuple(map(_read_condition, health["conditions"]))
         return cls(health["state"], health["ready"], health["readable"], health["writable"], conditions)
+
+
+def _step_json(one: NextStep) -> dict[str, Any]:
+    return {"step": one.step.value, "text": one.text, "hosts": list(one.hosts), "devices": list(one.devices)}
+
+
+def _read_condition(given: Mapping[str, Any]) -> Condition:
+    """Releases before 0.7.0 send no steps, and a later one may send unknown ones. The remedy then stands alone."""
+    code, severity, subject, message, remedy = (given[field.name] for field in fields(Condition))
+    listed = given.get("steps")
+    if not listed or not {one["step"] for one in listed} <= set(Action):
+        return Condition(code, severity, subject, message, remedy)
+    steps = (NextStep(Action(one["step"]), one["text"], tuple(one["hosts"]), tuple(one["devices"])) for one in listed)
+    return AdvisedCondition(code, severity, subject, message, remedy, tuple(steps))
 
 
 def judge(conditions: Iterable[Condition]) -> Verdict:
@@ -106,8 +144,8 @@ def kind_of(condition: Condition) -> ConditionKind:
 
 
 def line_of(condition: Condition) -> str:
-    """Format a condition as one line: its message, and its remedy if that is more specific than the default."""
-    is_default = condition.remedy == kind_of(condition).remedy
+    """Format a condition as one line: its message, and its remedy if its source has given a specific one."""
+    is_default = steps_of(condition) or condition.remedy == kind_of(condition).remedy
     return condition.message if is_default else f"{condition.message}: {condition.remedy}"
 
 

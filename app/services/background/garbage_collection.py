@@ -109,7 +109,7 @@ class GcSafety:
         if self.too_many_orphans:
             yield codes.TOO_MANY_ORPHANS(
                 f"{self.quarantined_blobs} stored blobs are missing from the database and are not deleted",
-                remedy="restore the right database, or if this is the right one, run zapfs admin gc resume --orphans",
+                remedy="restore the right database, or if this is the right one, run `zapfs admin gc resume --orphans`",
             )
         if self.clock_jump_s:
             jump = describe_jump(self.clock_jump_s * 1000)
@@ -120,14 +120,14 @@ class GcSafety:
         if self.awaits_disks:
             return (
                 "follow the next step for the database, because a resumed collection deletes data that the other disks "
-                "may need. Only if those are lost for good, run zapfs admin gc resume"
+                "may need. Only if those are lost for good, run `zapfs admin gc resume`"
             )
         first = ""
         if self.pause_reason in (RESTORE_PAUSE, RESTORED_DATABASE):
-            first = "first run zapfs fsck, and review the lifecycle rules; "
+            first = "first run `zapfs fsck`, and review the lifecycle rules; "
         elif self.pause_reason == PROMOTION_PAUSE:
             first = "first review the lifecycle rules, which came from the other site; "
-        return f"{first}to resume it, run zapfs admin gc resume"
+        return f"{first}to resume it, run `zapfs admin gc resume`"
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,15 +5,19 @@ reported as healed only when there is no reason against it; the reasons are list
 """
 
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import asdict, replace
 from typing import TYPE_CHECKING, Any
 
 from app.core.callbacks import always_false, empty_dict
 from app.core.cluster.key_deletion import key_deletion_conditions
 from app.core.health import codes
+from app.core.health.causes import explain
 from app.core.health.census_report import CensusReport
-from app.core.health.conditions import INFO, Condition
+from app.core.health.conditions import INFO, Condition, steps_of
+from app.core.health.facts import Facts
+from app.core.health.next_steps import is_only_moving, with_next_steps
+from app.core.health.steps import NextStep
 from app.core.health.verdict import Verdict, judge
 from app.core.limits import HEARTBEAT_SECONDS_MAX
 from app.core.metadata_copies import MetadataCopies
@@ -34,6 +38,7 @@ from app.core.placement.cluster_map import (
     Profile,
     RedundancyCounts,
 )
+from app.core.placement.database_report import DONOR, JOINING
 from app.core.placement.group_assignment import (
     disk_losses_survived,
     host_losses_survived,
@@ -76,6 +81,8 @@ from app.services.cluster.redundancy_levels import (
     sum_ledgers,
 )
 from app.services.cluster.rollout import Releases, describe_mixed, node_releases, release_text
+from app.services.cluster.status_facts import StatusInputs, facts_of
+from app.services.cluster.transition_status import TransitionStatus
 from app.services.cluster.zone_status import (
     NodeZones,
     ZoneSpread,
@@ -129,7 +136,8 @@ class ClusterStatus:
         self.disk_paths: Callable[[], DiskPaths] = empty_dict
         self._stored: set[int] = set()  # profiles that had chunks when they could last be counted
         self.history = history or RedundancyHistory(now_ms)
-        self._seen = (0, 0, 0)  # an epoch, when its status was first read here, and the groups pending then
+        self._transition = TransitionStatus()
+        self._waits_for_space = False  # when the conditions were last collected
         self._warned: tuple[Placement | None, list[Condition]] = None, []
         self._stranded: tuple[object, list[str]] = None, []
         self._unheard: dict[str, int] = {}  # file host -> since when the managers' leader has not heard of it
@@ -152,10 +160,11 @@ class ClusterStatus:
         releases = node_releases(placement, health, self._managers())
         metadata = self.metadata()
         node_tls = node_tls_status(placement, health)
-        transition = self._transition(placement)
-        work = [_work(placement, health, kind) for kind in ("repair", "rebalance", "scrub")]
-        if self._is_blocked(placement, health):
-            work = [one | {"eta_s": None} if one["waiting"] and one["kind"] != "scrub" else one for one in work]
+        *moving, scrub = (_work(placement, health, kind) for kind in ("repair", "rebalance", "scrub"))
+        is_stopped = self._is_blocked(placement, health) or bool(self._device_facts(placement, health).down)
+        moving = [one | {"eta_s": None} if one["waiting"] and (is_stopped or one["paused"]) else one for one in moving]
+        blocked_by = [one.message for one in self._blocked_moves(placement)]
+        blocked_by += ["the move of data waits for space"] if self._waits_for_space and not blocked_by else []
         return {
             "cluster_id": state.cluster_id,
             "version": state.version,
@@ -173,9 +182,9 @@ class ClusterStatus:
             "devices": _devices_summed(placement, health) | self.capacity(),
             "conversions": self.conversions(),
             "redundancy": self.redundancy(),
-            "transition": transition,
+            "transition": self._transition.report(placement, self._now_ms(), blocked_by, moving),
             "profiles": self.profiles(),
-            "work": work,
+            "work": [*moving, scrub],
             **self.machines(),
         }
 
@@ -195,6 +204,8 @@ class ClusterStatus:
 
     def _is_blocked(self, placement: Placement, health: Mapping[str, NodeHealth]) -> bool:
         """Whether a device prevents the end of the transition or, without one, cannot take its missing fragments."""
+        if self._waits_for_space:
+            return True
         if placement.pending:
             return bool(self._blocked_moves(placement))
         return any(drive.up and not drive.takes_data for drive in drives_of(placement, health).values())
@@ -357,9 +368,38 @@ class ClusterStatus:
             self._zones_survived = placement, down, found
         return self._zones_survived[2]
 
-    def conditions(self) -> Iterator[Condition]:
-        """The conditions of the devices, the redundancy and the database; in a cluster also those of all nodes."""
-        return with_node_steps(self._conditions(), self._cluster.state())
+    def conditions(self, of_disks: Iterable[Condition] = ()) -> Iterator[Condition]:
+        """The conditions of the devices, the redundancy and the database; in a cluster also those of all nodes.
+
+        `of_disks`: what a server has found out about its disks."""
+        found = [*self._conditions(), *of_disks]
+        facts = self.facts(found)
+        self._waits_for_space = facts.waits_for_space
+        return with_next_steps(with_node_steps(found, self._cluster.state()), facts)
+
+    def next_steps(self) -> list[NextStep]:
+        """The chosen steps of all conditions, those of the causes first. A server's disks count as last reported."""
+        disks = self.facts().disks if self._copies else ()
+        of_disks = [disk_down(disk.name, _DOWN) for disk in disks if disk.is_down]
+        of_disks += [codes.DISK_FULL(subject=disk.name) for disk in disks if disk.is_full]
+        findings = explain(judge(self.conditions(of_disks)).conditions)
+        return list(dict.fromkeys(step for one in findings for step in steps_of(one.condition)))
+
+    def facts(self, conditions: Sequence[Condition] = ()) -> Facts:
+        """What decides the next steps. See `facts_of` for `conditions`."""
+        state, health, probed = self._cluster.state(), self._heartbeats.health(), self.probed()
+        members = () if self._copies else self.metadata().members
+        seen = StatusInputs(
+            state,
+            self._with_silent_hosts(health),
+            reports_by_device(state.placement, health),
+            self._now_ms(),
+            paths=self.disk_paths() if self._copies else None,
+            copying_members=tuple(one.address for one in members if one.state in (DONOR, JOINING)),
+            outage=probed.outage() if probed else None,
+            responding=tuple(one.name for one in state.roster.machines if probed and probed.has_responded(one)),
+        )
+        return facts_of(seen, conditions)
 
     def _conditions(self) -> Iterator[Condition]:
         placement, health = self._cluster.state().placement, self._heartbeats.health()
@@ -367,13 +407,12 @@ class ClusterStatus:
         disks_may_fail = margin.disks if margin else 0
         if not placement.current.epoch:
             yield codes.NO_DEVICES()
-        is_moving, lacks_space = self._is_only_moving(placement, health), _is_only_full(placement, health)
-        redundancy = redundancy_conditions(level, disks_may_fail, is_moving=is_moving, lacks_space=lacks_space)
+        is_rebuilding = self._waits_for_space or any(device.state == OUT for device in placement.devices.values())
+        is_moving = bool(placement.pending) and not is_rebuilding and is_only_moving(self.facts())
+        yield from redundancy_conditions(level, disks_may_fail, is_moving=is_moving)
         if (probed := self.probed()) and not probed.has_leader:
-            quorum = probed_quorum_conditions(placement, probed.nodes, probed.intact_hosts)
-            yield from probed.without_leader([*redundancy, *quorum])
+            yield from probed_quorum_conditions(placement, probed.nodes, probed.intact_hosts)
         else:
-            yield from redundancy
             yield from quorum_conditions(placement, self._with_silent_hosts(health), is_cluster=self._copies is None)
         if self._copies is None:  # a server has one host, and lowers its write quorum
             yield from self.layout_conditions()
@@ -389,27 +428,17 @@ class ClusterStatus:
         else:
             yield from server_metadata_conditions(self.metadata(), needs_standby=disks_may_fail > 0)
 
-    def _is_only_moving(self, placement: Placement, health: Mapping[str, NodeHealth]) -> bool:
-        """Whether a change of devices is proceeding, and no device is missing."""
-        if not placement.pending or any(device.state == OUT for device in placement.devices.values()):
-            return False
-        facts = self._device_facts(placement, health)
-        return facts.repairing and not facts.down
-
     def _cluster_conditions(self, placement: Placement, health: Mapping[str, NodeHealth]) -> Iterator[Condition]:
         now_ms, managers = self._now_ms(), self._managers()
         if probed := self.probed():
             yield from probed.conditions()
-            yield from probed.of_gateways(cluster_metadata_conditions(self.metadata(), now_ms, is_probed=True))
-        else:
-            yield from cluster_metadata_conditions(self.metadata(), now_ms)
+        yield from cluster_metadata_conditions(self.metadata(), now_ms, is_probed=probed is not None)
         if self._zones_warned[0] is not placement:
             self._zones_warned = placement, list(layout_zone_conditions(placement))
         yield from self._zones_warned[1]
         yield from weak_object_conditions(self._cluster.state(), health)
         yield from component_zone_conditions(placement, self._spreads())
-        of_nodes = node_conditions(placement, self._with_silent_hosts(health), managers, now_ms)
-        yield from probed.of_nodes(of_nodes) if probed else of_nodes
+        yield from node_conditions(placement, self._with_silent_hosts(health), managers, now_ms)
         if found := result_of(self._cluster.state(), health):
             yield from found.conditions()
         yield from codes.MIXED_RELEASES.each([describe_mixed(node_releases(placement, health, managers))])
@@ -479,29 +508,6 @@ class ClusterStatus:
                 min((r.verified_ms for one in _up_reports(placement, health) for r in one.ledger.values()), default=0)
                 / 1000,
             ),
-        }
-
-    def _transition(self, placement: Placement) -> JsonObject | None:
-        """The progress of a transition, None without one. `eta_s`: by the rate since its status was first read here;
-        None until a group has moved, and while the move is blocked."""
-        if placement.previous is None:
-            return None
-        epoch, now_ms = placement.current.epoch, self._now_ms()
-        groups = sum(len(groups) for groups in placement.current.maps.values())
-        pending = sum(len(groups) for groups in placement.pending.values())
-        blocked = [one.message for one in self._blocked_moves(placement)]
-        if self._seen[0] != epoch or blocked or placement.heal_settings(REPAIR).paused:
-            self._seen = epoch, now_ms, pending
-        moved = self._seen[2] - pending
-        return {
-            "from_epoch": placement.previous.epoch,
-            "to_epoch": epoch,
-            "groups_pending": pending,
-            "complete_percent": (groups - pending) * 100 // max(1, groups),
-            "eta_s": pending * (now_ms - self._seen[1]) // moved // 1000 if moved > 0 else None,
-            "another_follows": placement.staged,
-            "blocked_by": blocked,
-            "can_cancel": any(one.undo for one in placement.devices.values()),
         }
 
     def nodes(self) -> list[JsonObject]:
@@ -632,12 +638,6 @@ def _layout_shortfalls(placement: Placement, replaced: set[int]) -> Iterator[str
         yield (
             f"{n_hosts(silent)} unreachable for too long: the affected devices are marked out until heartbeats resume"
         )
-
-
-def _is_only_full(placement: Placement, health: Mapping[str, NodeHealth]) -> bool:
-    """Whether all devices work, and one of them cannot take its missing fragments."""
-    drives = drives_of(placement, health).values()
-    return all(drive.up for drive in drives) and not all(drive.takes_data for drive in drives)
 
 
 def _labels_of(profile: Profile) -> Labels:

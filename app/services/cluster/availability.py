@@ -33,7 +33,6 @@ class Drive:
         return self.up and self.bytes_free >= CHUNK_BYTES_MAX
 
 
-_ADD_SPACE: Final = "add disks to the hosts that are full, or delete objects"
 _WORKING: Final = Drive("", True, CHUNK_BYTES_MAX, CHUNK_BYTES_MAX)
 
 
@@ -124,7 +123,7 @@ def _quorum_conditions(
     for name, number in sorted(placement.classes.items()):
         profile = placement.profiles[number]
         if name != STANDARD and lacks_room(placement, profile, *upload_devices(placement, at_best)):
-            yield codes.LAYOUT_DEGRADED(_full_hosts_text(placement, profile, at_best), subject=name, remedy=_ADD_SPACE)
+            yield codes.LAYOUT_DEGRADED(_full_hosts_text(placement, profile, at_best), subject=name)
 
 
 def upload_devices(placement: Placement, drives: Mapping[int, Drive]) -> tuple[set[int], set[int]]:

@@ -13,8 +13,6 @@ from app.services.cluster.redundancy_history import CRITICAL, LOST, REDUCED, UNK
 from app.services.cluster.rollout import Releases
 
 _GONE_MS: Final = limits.GATEWAY_GONE_SECONDS * 1000
-_AWAIT_MOVES: Final = "wait, and do not stop a disk or host; `zapfs admin status` shows the progress"
-_AWAIT_SPACE: Final = "add disks or delete objects, so that repair can spread the data; do not stop a disk or host"
 _BY_LEVEL: Final = {
     LOST: codes.OBJECTS_LOST,
     CRITICAL: codes.REDUNDANCY_CRITICAL,
@@ -47,16 +45,11 @@ _OF_ONE_NODE: Final = (
 _OF_CENSUS: Final = (codes.OBJECTS_UNREADABLE, codes.CENSUS_INCOMPLETE, codes.CENSUS_RUNNING, codes.LOSS_ACKNOWLEDGED)
 
 
-def redundancy_conditions(
-    level: str, disks_may_fail: int, *, is_moving: bool = False, lacks_space: bool = False
-) -> list[Condition]:
-    """The condition for a level of redundancy of object data. `is_moving`: all devices work, and data moves to them.
-    `lacks_space`: all devices work, and one is full."""
+def redundancy_conditions(level: str, disks_may_fail: int, *, is_moving: bool = False) -> list[Condition]:
+    """The condition for a level of redundancy of object data. `is_moving`: see `is_only_moving`."""
     if is_moving and level in (CRITICAL, REDUCED):
         message = f"the redundancy of objects counts as {level} until they have reached their new devices"
-        return [_BY_LEVEL[level](message, remedy=_AWAIT_MOVES)]
-    if lacks_space and level == CRITICAL:
-        return [codes.REDUNDANCY_CRITICAL(remedy=_AWAIT_SPACE)]
+        return [_BY_LEVEL[level](message)]
     if level in _BY_LEVEL:
         return [_BY_LEVEL[level]()]
     single = codes.SINGLE_POINT_OF_FAILURE("objects will be lost if one disk fails", subject="data")
@@ -66,7 +59,7 @@ def redundancy_conditions(
 def repair_conditions(placement: Placement) -> Iterator[Condition]:
     """Report paused work. While repair is paused, reports of damage wait in the repair queue and are not counted."""
     if placement.heal_settings(REPAIR).paused:
-        yield codes.REPAIR_PAUSED(remedy="run `zapfs admin cluster repair --resume`")
+        yield codes.REPAIR_PAUSED()
     for kind in ("scrub", "rebalance"):
         if placement.heal_settings(kind).paused:
             yield codes.MAINTENANCE_PAUSED(

@@ -1,11 +1,12 @@
 """The status of a single server's disks, and the redundancy of the objects on them."""
 
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import replace
 from typing import Any
 
 from app.core.health.census_report import CensusReport
 from app.core.health.conditions import Condition
+from app.core.health.facts import DiskFacts, Facts, InstallationKind
+from app.core.health.next_steps import with_next_steps
 from app.core.health.verdict import Verdict
 from app.core.placement.cluster_map import DRAINING, IN, STANDARD
 from app.ports.storage import DEVICE_DOWN, DEVICE_UP, DiskDirectories
@@ -19,7 +20,6 @@ from app.services.cluster.conditions import (
     redundancy_conditions,
     space_conditions,
 )
-from app.services.cluster.disks import UNDRAINABLE
 from app.services.cluster.metadata_status import MetadataStatus, server_metadata_conditions
 from app.services.cluster.redundancy_history import FULL, LOST, UNKNOWN
 
@@ -58,7 +58,7 @@ class DiskStatus:
 
     def conditions(self) -> list[Condition]:
         """The conditions of the disks, the redundancy and the database."""
-        return [*self._status.conditions(), *_disk_conditions(self._rows())]
+        return list(self._status.conditions(_disk_conditions(self._rows())))
 
     def gauges(self) -> Gauges:
         """Name -> (help, value)."""
@@ -127,9 +127,14 @@ def single_disk_conditions(
     summary: Mapping[str, Any], metadata: MetadataStatus, reserve_bytes: int
 ) -> Iterator[Condition]:
     """The conditions of a server without devices, from its `single_disk_summary`."""
-    yield from _disk_conditions(row for row in summary["disks"] if row["why"])
-    yield from redundancy_conditions(UNKNOWN if summary["disks"][0]["why"] else FULL, 0)
-    yield from only_disk_conditions(single_drive(summary, reserve_bytes))
+    drive, is_down = single_drive(summary, reserve_bytes), bool(summary["disks"][0]["why"])
+    found = [
+        *_disk_conditions(summary["disks"] if is_down else ()),
+        *redundancy_conditions(UNKNOWN if is_down else FULL, 0),
+        *only_disk_conditions(drive),
+    ]
+    disk = DiskFacts(drive.name, is_down=is_down, is_full=drive.up and not drive.takes_data)
+    yield from with_next_steps(found, Facts(InstallationKind.ONE_DISK, disks=(disk,)))
     yield from server_metadata_conditions(metadata, needs_standby=False)
 
 
@@ -142,9 +147,6 @@ def _disk_conditions(rows: Iterable[JsonObject]) -> Iterator[Condition]:
     for row in rows:
         is_expected = row["state"] in (IN, DRAINING) or "silent" in row["state"]  # marked out, but not by an operator
         if is_expected and row["status"] not in (DEVICE_UP, UNKNOWN):
-            down = disk_down(row["path"], row["status"], row["why"])
-            yield (
-                replace(down, remedy=UNDRAINABLE) if (row["state"], row["status"]) == (DRAINING, DEVICE_DOWN) else down
-            )
+            yield disk_down(row["path"], row["status"], row["why"])
         elif row["state"] == IN:
             yield from space_conditions(row["path"], row["bytes_total"], row["bytes_free"])

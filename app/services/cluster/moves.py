@@ -2,10 +2,11 @@
 
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
+from typing import NamedTuple
 
 from app.core.cluster import ClusterState, Command, apply
 from app.core.errors import CommandRefused
-from app.core.foreign_text import inert, shell_word
+from app.core.foreign_text import inert
 from app.core.health import codes
 from app.core.health.conditions import Condition
 from app.core.limits import CHUNK_BYTES_MAX
@@ -23,6 +24,11 @@ def device_name(device: Device, paths: DiskPaths) -> str:
     """A device in messages."""
     path = _path_of(device, paths)
     return f"disk {path}" if path else f"device {device.number} of {device.node_id}"
+
+
+def subject_of(device: Device, paths: DiskPaths) -> str:
+    """A device as the subject of a condition."""
+    return _path_of(device, paths) or f"{device.node_id}/device-{device.number}"
 
 
 def _path_of(device: Device, paths: DiskPaths) -> str:
@@ -59,49 +65,63 @@ def require_space(state: ClusterState, health: Health, change: Command, paths: D
         raise CommandRefused("InvalidInput", f"{overflow_text(target, fill, paths)}. {advice}")
 
 
-def blocked_moves(
-    placement: Placement, health: Health, reports: Mapping[int, DeviceReport], paths: DiskPaths
-) -> Iterator[Condition]:
-    """A condition for each device that keeps the transition from finishing. No group is complete until every device in
-    service has been asked for its fragments."""
+class BlockingDevices(NamedTuple):
+    """The devices that keep a transition from finishing. `can_cancel`: cancelling it would relieve a full one."""
+
+    unreachable: list[int]
+    full: list[int]
+    can_cancel: bool
+
+
+def blocking_devices(placement: Placement, health: Health, reports: Mapping[int, DeviceReport]) -> BlockingDevices:
+    """No group is complete until every device in service has been asked for its fragments."""
+    unreachable, without_space = [], []
     for number, device in sorted(placement.devices.items()) if placement.pending else ():
         node, report = health.get(device.node_id), reports.get(number)
         if device.state not in (IN, DRAINING) or node is None:
             continue
-        path, problem, remedy = _path_of(device, paths), "", ""
         if not node.up or (report and report.status == DEVICE_DOWN):
-            remove = f"disk remove {shell_word(path)} --lost --dry-run" if path else f"cluster remove-devices {number}"
-            verb = "preview its removal" if path else "remove it"
-            problem = "unreachable"
-            remedy = f"bring it back online. If it has failed permanently, {verb} with `zapfs admin {remove}`"
+            unreachable.append(number)
         elif report and report.bytes_free < CHUNK_BYTES_MAX:
-            problem, remedy = "full", _remedy_if_space_is_needed(placement, health, number, is_server=bool(paths))
-        if remedy:
-            message = f"the move of data cannot finish, because {device_name(device, paths)} is {problem}"
-            yield codes.MOVE_BLOCKED(message, subject=path or f"{device.node_id}/device-{number}", remedy=remedy)
+            without_space.append(number)
+    needed, receiving = _need_of_space(placement, health) if without_space else (set(), set())
+    full = [number for number in without_space if number in needed]
+    # Cancelling an addition would take capacity away.
+    only_drains = {one.state for one in placement.devices.values() if one.undo} == {DRAINING}
+    return BlockingDevices(unreachable, full, only_drains and not receiving.isdisjoint(full))
 
 
-def _remedy_if_space_is_needed(placement: Placement, health: Health, number: int, *, is_server: bool) -> str:
-    """For a full device; "" if the move does not involve it, or can free enough space on it."""
+def blocked_moves(
+    placement: Placement, health: Health, reports: Mapping[int, DeviceReport], paths: DiskPaths
+) -> Iterator[Condition]:
+    """A condition for each of the `blocking_devices`."""
+    blocking = blocking_devices(placement, health, reports)
+    for number in sorted([*blocking.unreachable, *blocking.full]):
+        device, problem = placement.devices[number], "full" if number in blocking.full else "unreachable"
+        message = f"the move of data cannot finish, because {device_name(device, paths)} is {problem}"
+        yield codes.MOVE_BLOCKED(message, subject=subject_of(device, paths))
+
+
+def _need_of_space(placement: Placement, health: Health) -> tuple[set[int], set[int]]:
+    """The devices on which the move needs space and cannot free enough itself, and those that receive data."""
     capacity = Capacity(placement, health)
     with_space = {n for n, one in capacity.measured(IN).items() if one.size - one.used >= CHUNK_BYTES_MAX}
-    is_home = receives = gives = False
+    involved: set[int] = set()
+    receiving: set[int] = set()
+    giving: set[int] = set()
     for width, groups in placement.pending.items():
         for group in groups:
             homes = placement.current.homes(width, group)
-            is_home |= number in homes
-            moving = enumerate(placement.holders(width, group))
-            targets = {homes[index % len(homes)] for index, each in moving if number in each and len(each) > 1}
-            receives |= number in targets
-            gives |= number not in targets and not targets.isdisjoint(with_space)  # an exchange needs space first
-    fill = capacity.projected(placement).get(number)
-    if not is_home or (gives and (fill is None or fill.ratio < 1)):
-        return ""
-    add = "disk add DIRECTORY" if is_server else "cluster add-devices --waiting"
-    remedy = f"free space on it, or add capacity with `zapfs admin {add}`"
-    # Cancelling an addition would take capacity away.
-    can_cancel = receives and {one.state for one in placement.devices.values() if one.undo} == {DRAINING}
-    return f"run `zapfs admin cluster cancel-change`, {remedy}" if can_cancel else remedy
+            involved.update(homes)
+            moving = [(index, each) for index, each in enumerate(placement.holders(width, group)) if len(each) > 1]
+            for number in {number for _, each in moving for number in each}:
+                targets = {homes[index % len(homes)] for index, each in moving if number in each}
+                if number in targets:
+                    receiving.add(number)
+                elif not targets.isdisjoint(with_space):  # an exchange needs space first
+                    giving.add(number)
+    overfull = {number for number, fill in capacity.projected(placement).items() if fill.ratio >= 1}
+    return involved - (giving - overfull), receiving
 
 
 def conversion_command(profile: Profile) -> str:

@@ -70,6 +70,8 @@ class RedundancyHistory:
         same = {subject: old for subject, old in self._last_change.items() if seen.get(subject, (-1,))[0] == old[0]}
         self._last_change = seen | same
         self._comparing = {subject for subject, (level, _) in levels.items() if level == UNKNOWN}
+        for name in (_of_loss(subject) for subject, (level, _) in levels.items() if level == LOST):
+            spells[name] = self._spells.get(name, [self._now_ms(), 0, 0])
         self._spells = spells
         if {subject: spell[0] for subject, spell in spells.items()} != before:
             self._keep(spells)
@@ -77,10 +79,12 @@ class RedundancyHistory:
     def progress(self, subject: str, level: str, waiting: int) -> JsonObject:
         """Return the progress toward full redundancy.
 
-        `since_ms`: 0 while it is full. `restored_percent`, `done_ms`: of the work that makes it full again, None
-        while that cannot be determined, or when the work has stalled.
+        `since_ms`: since when it is lost, or else not full; 0 while it is full. `restored_percent`, `done_ms`: of the
+        work that makes it full again, None while that cannot be determined, or when the work has stalled.
         """
         since_ms, most, most_ms = self._spells.get(subject, [0, 0, 0])
+        if level == LOST:
+            since_ms = self._spells.get(_of_loss(subject), [0])[0]
         report: JsonObject = {
             "since_ms": since_ms if level != FULL else 0,
             "restored_percent": None,
@@ -106,6 +110,11 @@ class RedundancyHistory:
         last, changed_ms = self._last_change.get(subject, (-1, 0))
         expected_ms = (changed_ms - begun_ms) * waiting // done
         return last == waiting and self._now_ms() - changed_ms > max(_STALLED_MS, expected_ms)
+
+
+def _of_loss(subject: str) -> str:
+    """A loss has a spell of its own, because it can begin long after the first reduction."""
+    return f"{subject} {LOST}"
 
 
 def has_stalled(restored_percent: int | None, done_ms: int | None) -> bool:

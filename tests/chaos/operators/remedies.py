@@ -30,7 +30,7 @@ class RemedyFollower:
         remedies = [one["remedy"] for one in claims.conditions]
         if not remedies:  # before 0.4.0, only the manual had them
             remedies = ["bring it back online, or replace it; free space, or add disks; `zapfs admin gc resume`"]
-        text = " ".join(remedies)
+        text = " ".join(remedies).lower()
         is_persistent = time.monotonic() - self._acted_s > _PATIENCE_SECONDS
         if (
             self._restore_machines(text)
@@ -38,7 +38,11 @@ class RemedyFollower:
             or self._run(claims, remedies, is_persistent)
         ):
             self._acted_s = time.monotonic()
-        elif is_persistent and re.search("add (disks|devices|capacity)|another disk", text) and self._additions < 4:
+        elif (
+            is_persistent
+            and re.search("add (disks|devices|capacity)|(another|larger) disk", text)
+            and self._additions < 4
+        ):
             self._additions += self._site.add()
             self._acted_s = time.monotonic()
 
@@ -61,7 +65,7 @@ class RemedyFollower:
     def _replace(self, text: str, is_persistent: bool) -> bool:
         """A refusal names --lost. The operator uses it only for a disk that is really gone, and only after waiting."""
         site = self._site
-        if not (is_persistent and re.search("replace it|failed permanently|--lost", text)):
+        if not (is_persistent and re.search("replace (it|them)|failed permanently|--lost", text)):
             return False
         dead = [unit for unit, state in site.states().items() if unit in site.destroyed and state != "out"]
         return bool(

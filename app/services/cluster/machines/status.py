@@ -7,6 +7,7 @@ from typing import Any, Final, NamedTuple
 from app.core.cluster.machine_ports import SERVING_PORTS
 from app.core.cluster.machines import RESIGNING, VOTING, VOTING_NODES, Machine
 from app.core.health import codes
+from app.core.health.causes import causes_of
 from app.core.health.conditions import CRITICAL, Condition
 from app.core.health.verdict import Verdict, kind_of
 from app.core.placement.cluster_map import DRAINING, IN
@@ -15,6 +16,7 @@ from app.services.cluster.admin import ClusterStatus
 from app.services.cluster.availability import drives_of, upload_devices
 from app.services.cluster.machines.connections import Blockage, blockages, why_too_old
 from app.services.cluster.machines.view import MachinesView
+from app.services.cluster.redundancy_history import FULL
 
 JsonObject = dict[str, Any]
 _LACKING_REDUNDANCY: Final = (
@@ -46,10 +48,12 @@ class MachineStatus:
 
     def listing(self) -> JsonObject:
         """Every machine, the tokens that can still be used, the restarts, and the verdict with only the conditions that
-        affect clients or that name a full member."""
+        affect clients or that name a full member, and their causes."""
         verdict = self._cluster.verdict()
-        full = codes.DATABASE_MEMBER_FULL
-        shown = (one for one in verdict.conditions if _affects_clients(one) or kind_of(one) is full)
+        also = [codes.DATABASE_MEMBER_FULL, *([codes.CENSUS_INCOMPLETE] if verdict.may_lack_writes else [])]
+        urgent = [one for one in verdict.conditions if _affects_clients(one) or kind_of(one) in also]
+        with_causes = {*urgent, *causes_of(verdict.conditions, urgent)}
+        shown = (one for one in verdict.conditions if one in with_causes)
         view = self._observe()
         roster = view.roster
         if not roster.revision:
@@ -87,7 +91,7 @@ class MachineStatus:
 
     def _availability(self, view: MachinesView, verdict: Verdict) -> JsonObject:
         of_services = [*_voting_risks(view), *_gateway_risks(view), *_port_risks(view)]
-        risks = [*of_services, *self._data_risks(view)] or _verdict_risks(verdict)
+        risks = [*of_services, *self._data_risks(view, verdict)] or _verdict_risks(verdict)
         names = sorted({machine.name for risk in risks for machine in risk.machines})
         summary = "any one machine may fail"
         if risks:
@@ -101,7 +105,7 @@ class MachineStatus:
             "waiting_for": view.roster.waiting_for,
         }
 
-    def _data_risks(self, view: MachinesView) -> Iterator[_Risk]:
+    def _data_risks(self, view: MachinesView, verdict: Verdict) -> Iterator[_Risk]:
         storing = [
             machine
             for machine in view.roster.machines
@@ -123,9 +127,26 @@ class MachineStatus:
         if not redundancy["may_fail_known"]:
             yield _Risk(running, "the stored data is still being compared")
         elif not redundancy["data_hosts_may_fail"] or unconverted or not view.roster.is_spread:
-            failed = ", ".join(str(number) for machine in running for number in view.failed_devices(machine))
-            cause = f" (devices that are down: {failed})" if failed else ""
-            yield _Risk(running, f"stored data is still being copied to other machines{cause}")
+            yield _Risk(running, self._why_not_spread(view, verdict))
+
+    def _why_not_spread(self, view: MachinesView, verdict: Verdict) -> str:
+        """Data is copied only while nothing keeps it from reaching its devices."""
+        facts = self._cluster.facts(verdict.conditions)
+        hosts = [host.name for host in facts.hosts if host.is_missing and not host.is_out]
+        down = [str(disk.number) for disk in facts.disks if disk.is_down and not disk.is_out]
+        full = [str(disk.number) for disk in facts.disks if disk.blocks_move or (disk.is_full and not facts.is_moving)]
+        lists = {"machines that are down": hosts, "devices that are down": down, "devices that are full": full}
+        obstacles = [f"{label}: {', '.join(names)}" for label, names in lists.items() if names]
+        obstacles += ["the rebuild waits for space"] * facts.waits_for_space + [
+            "repair is paused"
+        ] * facts.is_repair_paused
+        if obstacles:
+            return f"stored data would not survive another failure ({'; '.join(obstacles)})"
+        placement = view.state.placement
+        is_converting = set(view.roster.former_profiles) - set(placement.retired) or not view.roster.is_spread
+        if facts.is_moving or is_converting or self._cluster.redundancy()["level"] != FULL:
+            return "stored data is still being copied to other machines"
+        return "a storage profile in use does not survive the loss of a machine"
 
 
 def differing_settings(view: MachinesView) -> dict[str, list[list[str]]]:
@@ -244,6 +265,7 @@ def _row(view: MachinesView, machine: Machine) -> JsonObject:
         "release": view.report_of(machine).release,
         "mariadb": check.mariadb,
         "pending_restart": check.pending_restart,
+        "hidden_devices": list(check.hidden_devices),
         "settings_version": view.report_of(machine).settings_version,
         "overrides": list(view.report_of(machine).overrides),
         "problem": problem or _why_outdated(view, machine),

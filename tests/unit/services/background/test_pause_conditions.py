@@ -15,8 +15,8 @@ def test_restored_objects_are_checked_before_collection_resumes(tmp_path, reason
     with closing(InProcessServer(tmp_path)) as zapfs:
         zapfs.gc.pause(reason)
         (paused,) = zapfs.gc.conditions()
-    assert paused.remedy.startswith("first run zapfs fsck") == is_restored
-    assert paused.remedy.endswith("to resume it, run zapfs admin gc resume")
+    assert paused.remedy.startswith("first run `zapfs fsck`") == is_restored
+    assert paused.remedy.endswith("to resume it, run `zapfs admin gc resume`")
 
 
 def test_the_last_pause_of_deletions_is_found_with_one_query(tmp_path):

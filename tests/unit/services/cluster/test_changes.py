@@ -9,6 +9,7 @@ import pytest
 
 from app.adapters.cluster.local import StateFileWriter
 from app.cli.admin.layout_progress import conversion_outcome, drain_outcome
+from app.cli.admin.spec import RequestRefused
 from app.cli.output import WorkFailed, format_rehearsal, format_status
 from app.core.cluster.commands import (
     FoundCluster,
@@ -79,6 +80,8 @@ class Hosts:
         return {one.subject: one.remedy for one in self.status.conditions() if one.code == "move_blocked"}
 
     def send(self, _method, path, _body):
+        if path == "/v1/buckets":
+            raise RequestRefused("AccessDenied")
         return {"devices": self.status.devices()} if path.endswith("devices") else self.status.summary()
 
 
@@ -133,7 +136,7 @@ def test_blocked_move_names_its_devices_and_has_no_eta(stuck):
     assert "`zapfs admin cluster cancel-change`" in stuck.blocked()["f3/device-3"]
     assert stuck.status.summary()["transition"]["eta_s"] is None
     stuck.down = {2}
-    assert "`zapfs admin cluster remove-devices 2`" in stuck.blocked()["f2/device-2"]
+    assert "`zapfs admin cluster remove-devices f2`" in stuck.blocked()["f2/device-2"]
 
 
 @pytest.mark.parametrize("way", ["cancel", "undo", "add"])

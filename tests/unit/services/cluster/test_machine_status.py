@@ -70,7 +70,7 @@ def test_risk_to_uploads_does_not_hide_the_machines_that_stored_data_needs(clust
     cluster.nodes["file-b"] = replace(full, report=replace(full.report, devices=devices, ledger=weak))
     assert cluster.status.listing()["must_not_fail"] == ["a", "b", "c"]
     critical = next(one for one in cluster.cluster_status.conditions() if one.code == codes.REDUNDANCY_CRITICAL.code)
-    assert critical.remedy.startswith("add disks or delete objects")
+    assert critical.remedy.startswith("add disks: run `zapfs node add-disk PATH` as root on b")
 
 
 def test_machine_that_is_marked_out_is_named_as_the_cause(cluster):

@@ -5,10 +5,14 @@ from dataclasses import replace
 import pytest
 
 from app.cli.admin.node_commands import format_machines
+from app.cli.output import format_status
 from app.core.cluster.commands import BindDatabase
 from app.core.database_ballots import Ballot
 from app.core.database_members import Data, Phase, Report
 from app.core.health import codes
+from app.core.health.facts import Facts, InstallationKind
+from app.core.health.next_steps import with_next_steps
+from app.core.health.verdict import judge
 from app.services.cluster.outage import NodeProbe, ProbedMachines
 from tests.support.cluster.simulated_machines import SimulatedCluster
 
@@ -38,9 +42,9 @@ def probe(cluster, nodes, has_leader=False, **members):
     ("members", "first_step", "given_up"),
     [
         ({"a": WAITING, "b": WAITING}, "start the machine c.", "c"),
-        ({"a": WAITING, "b": (Phase.WAITING, Data.EMPTY)}, "start the machine c and mount or repair", "cb"),
+        ({"a": WAITING, "b": (Phase.WAITING, Data.EMPTY)}, "start the machine c. Mount or repair", "cb"),
         ({"a": WAITING, "b": WAITING, "c": (Phase.WAITING, Data.DAMAGED)}, "mount or repair", "c"),
-        ({"a": (Phase.WAITING, Data.EMPTY)}, "start the machines b and c; no other member", ""),
+        ({"a": (Phase.WAITING, Data.EMPTY)}, "start the machines b and c. For a permanent loss", ""),
         ({"a": WAITING, "b": WAITING, "c": (Phase.CHECKING, Data.EMPTY)}, "wait", ""),
     ],
 )
@@ -65,7 +69,8 @@ def test_no_operator_is_called_while_a_majority_restarts_the_database(cluster, p
     ballot = replace(Ballot.first("db", 0, "first"), members=members, pledges={absent: 1} if is_founder_absent else {})
     reports = {name: Report(name, members, phase, Data.INTACT, position=5, ballot=ballot) for name in present}
     probed = ProbedMachines(roster, reports, {}, has_leader=True)
-    (stopped,), (no_gateway,) = probed.conditions(), probed.of_gateways([codes.NO_GATEWAY()])
+    facts = Facts(InstallationKind.NODES, outage=probed.outage())
+    stopped, no_gateway = with_next_steps([*probed.conditions(), codes.NO_GATEWAY()], facts)
     assert no_gateway.remedy.startswith("start" if is_founder_absent else "wait")
     assert ("continue-without" in stopped.remedy, stopped.remedy[:4] != "wait") == (is_founder_absent,) * 2
 
@@ -79,7 +84,7 @@ def test_a_lone_founder_is_reported_without_heartbeats(cluster):
 
 def test_the_gateways_need_the_missing_machines_even_before_the_last_member_has_noticed_their_loss(cluster):
     (step,) = (one.remedy for one in probe(cluster, {}, a=SYNCED).problems if one.code == "no_gateway")
-    assert step == "start the machines b and c; the gateways need the database"
+    assert step.startswith("start the machines b and c. If that is impossible")
 
 
 @pytest.mark.parametrize(
@@ -142,7 +147,12 @@ def test_survivor_warns_that_it_may_have_missed_writes_and_does_not_advise_waiti
     assert "`zapfs fsck`" in remedies["census_incomplete"]
     for code in ("writes_unavailable", "redundancy_unknown"):
         assert remedies[code].startswith("start the machines b and c")
-    assert "critical    too few devices are up" in "\n".join(format_machines(cluster.status.listing()))
+    cluster.cluster_status.verdict = lambda: judge([*verdict.conditions, cluster.cluster_status.probed().no_leader()])
+    listed = "\n".join(format_machines(cluster.status.listing()))
+    assert "critical: too few devices are up" in listed
+    assert "readable: unknown, writable: no" in listed
+    status = "\n".join(format_status(cluster.cluster_status.summary()))
+    assert ("their use is unknown" in status, " 0 B" in status) == (True, False)
 
 
 @pytest.mark.parametrize(("has_served", "code"), [(True, "no_gateway"), (False, "database_unknown")])

@@ -13,6 +13,7 @@ from app.core.cluster.machines import ALONE_REASON, NO_ROSTER, Move, SealedSetti
 from app.core.cluster.shared_settings import ClusterSecrets, SharedSettings, begin_rotation, continue_rotation
 from app.core.errors import CommandRefused
 from app.core.health import codes
+from app.core.health.next_steps import with_next_steps
 from app.core.placement.cluster_map import STANDARD
 from app.operations.node import credentials
 from app.operations.node.credentials import sealer_of
@@ -126,7 +127,7 @@ def test_last_survivor_accepts_uploads_and_two_replacements(three, is_automatic)
     steps = {one.subject: one.remedy for one in three.cluster_status.verdict().conditions if one.code == "host_down"}
     assert steps["file-b"].startswith("run `zapfs node token --replace b`")
     remedies = {one.code: one.remedy for one in three.cluster_status.verdict().conditions}
-    assert remedies["layout_degraded"].startswith("replace b and c")
+    assert remedies["layout_degraded"].endswith("to replace b and c")
     assert "(replace b and c with `zapfs node token --replace NAME`)" in three.status.listing()["summary"]
     for name in "bc":
         three.join(name, three.token(replaces=name))
@@ -136,6 +137,11 @@ def test_last_survivor_accepts_uploads_and_two_replacements(three, is_automatic)
     three.run(30)
     assert three.status.listing()["summary"] == "any one machine may fail", three.roster.waiting_for
     assert three.placement.profile_for(STANDARD).width == 3
+
+
+def remedies(cluster, conditions):
+    advised = with_next_steps(with_node_steps(conditions, cluster.state()), cluster.cluster_status.facts())
+    return [one.remedy for one in advised]
 
 
 def test_next_steps_name_the_machine_and_the_commands_of_a_node(three):
@@ -153,11 +159,11 @@ def test_next_steps_name_the_machine_and_the_commands_of_a_node(three):
 def test_next_steps_say_to_wait_during_a_restart_and_to_check_before_collection_resumes(three):
     restarting = replace(three.roster, restarts=replace(three.roster.restarts, turn="c"))
     found = [codes.GATEWAY_DOWN(subject="gateway-c"), codes.GC_PAUSED(ALONE_REASON, remedy="resume it")]
-    restart, pause = (one.remedy for one in with_node_steps(found, replace(three.state(), roster=restarting)))
+    three.replace_state(replace(three.state(), roster=restarting))
+    restart, pause = remedies(three, found)
     assert restart.startswith("wait for the restart of c")
     assert "`zapfs fsck`; then" in pause
-    (critical,) = with_node_steps([codes.REDUNDANCY_CRITICAL()], replace(three.state(), roster=restarting))
-    assert critical.remedy == restart
+    assert remedies(three, [codes.REDUNDANCY_CRITICAL()]) == [restart]
 
 
 def test_giving_up_former_devices_is_advised_once_nothing_else_can_make_them_unnecessary(three):
@@ -187,11 +193,11 @@ def test_next_steps_do_not_advise_starting_a_machine_that_joins_or_copies_the_da
     three.stop("b")
     three.join("b", three.token(replaces="b"))
     found = [codes.HOST_DOWN(subject="file-b"), codes.DATABASE_MEMBER_DOWN(subject=three.roster.named("c").database)]
-    joining, copying = (one.remedy for one in with_node_steps(found, three.state()))
+    joining, copying = remedies(three, found)
     assert joining.startswith("wait until b has joined")
     assert copying.startswith("run `zapfs database members`")
-    (layout,) = with_node_steps([codes.LAYOUT_DEGRADED()], three.state())
-    assert layout.remedy.startswith("wait until b has joined")
+    (layout,) = remedies(three, [codes.LAYOUT_DEGRADED()])
+    assert layout.startswith("wait until b has joined")
 
 
 def test_own_conditions_of_a_node_name_its_commands():
@@ -199,6 +205,12 @@ def test_own_conditions_of_a_node_name_its_commands():
     expiring, *others = with_own_steps(found)
     assert "`zapfs node configure FILE`" in expiring.remedy
     assert others == found[1:]
+
+
+def test_shared_settings_that_cannot_be_decrypted_are_reported(three):
+    publish(three, SharedSettings(version=1, base=1))
+    (found,) = rotation_conditions(sealer_of([b"x" * 32]), three.roster.newest_settings)
+    assert (found.code, found.subject) == ("check_failed", "shared settings")
 
 
 def test_rotation_is_reported_until_its_last_step(three):
