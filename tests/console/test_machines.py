@@ -53,7 +53,7 @@ def test_overview_of_250_disks_is_compact_and_names_failures(tmp_path: Path) -> 
     cluster.status.observe()
     assert "degraded. All objects are readable. All objects remain readable if any one host fails" in read("")
     assert "file-7 : Disk 61 Offline" in read("")
-    assert "Redundancy is degraded. All objects are readable. View details" in read("/managers")
+    assert "Redundancy is degraded. All objects are readable. Cause: disk " in read("/managers")
 
 
 def test_the_overview_names_a_single_database_and_one_that_is_down(tmp_path: Path) -> None:

@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 from app.core.health import codes
 from app.core.health.conditions import Condition, steps_of
 from app.core.health.next_steps import NO_ROOM_TO_REBUILD, REBUILD_WAITS_FOR_SPACE, SMALL_DISK
-from app.core.health.steps import Action, NextStep, text_of
+from app.core.health.steps import NextStep, StepKind, text_of
 
 _OUTAGES: Final = (codes.DATABASE_STOPPED.code, codes.NO_LEADER.code)
 _ROLES: Final = tuple(
@@ -22,9 +22,9 @@ _CAUSES: Final = (
     *(REBUILD_WAITS_FOR_SPACE, NO_ROOM_TO_REBUILD, codes.REPAIR_PAUSED.code),
 )
 """In the order of display."""
-_OF_OTHER_WORK: Final = (Action.AWAIT_MOVE, Action.AWAIT_COMPARISON)  # two conditions can wait for it independently
+_OF_OTHER_WORK: Final = (StepKind.AWAIT_MOVE, StepKind.AWAIT_COMPARISON)  # two conditions can wait for it independently
 
-_Aim = tuple[Action, int | str]
+_Aim = tuple[StepKind, int | str]
 
 
 class PlacedCondition(NamedTuple):
@@ -68,7 +68,7 @@ def _causes(conditions: Iterable[Condition]) -> dict[Condition, None]:
     candidates = (one for one in conditions if one.code in _CAUSES and steps_of(one))
     for one in sorted(candidates, key=lambda candidate: _CAUSES.index(candidate.code)):
         first = steps_of(one)[0]
-        is_dependent = one.code in _ROLES or (one.code in _FULL and first.step is Action.REPLACE_SMALL_DISK)
+        is_dependent = one.code in _ROLES or (one.code in _FULL and first.step is StepKind.REPLACE_SMALL_DISK)
         if not (is_dependent and _actions([first]) <= cures):
             causes[one] = None
             cures |= _actions(steps_of(one))

@@ -15,7 +15,7 @@ from typing import Final
 from app.core.health import codes
 from app.core.health.conditions import AdvisedCondition, Condition
 from app.core.health.facts import DiskFacts, Facts, HostFacts, HostState, InstallationKind, Outage
-from app.core.health.steps import Action, NextStep, describe, text_of
+from app.core.health.steps import NextStep, StepKind, describe, text_of
 
 REBUILD_WAITS_FOR_SPACE: Final = "rebuild_waits_for_space"
 NO_ROOM_TO_REBUILD: Final = "no_room_to_rebuild"
@@ -45,7 +45,7 @@ def is_only_moving(facts: Facts) -> bool:
     return facts.is_moving and not is_impaired
 
 
-def _step(step: Action, facts: Facts, hosts: Iterable[HostFacts] = (), disks: Sequence[DiskFacts] = ()) -> NextStep:
+def _step(step: StepKind, facts: Facts, hosts: Iterable[HostFacts] = (), disks: Sequence[DiskFacts] = ()) -> NextStep:
     return describe(step, facts.installation, [host.name for host in hosts], disks)
 
 
@@ -54,15 +54,15 @@ def _step(step: Action, facts: Facts, hosts: Iterable[HostFacts] = (), disks: Se
 
 def _host_steps(facts: Facts, hosts: Sequence[HostFacts]) -> _Steps:
     """For hosts of which a role does not respond."""
-    silent = [Action.START_HOST, Action.REPLACE_HOST]
+    silent = [StepKind.START_HOST, StepKind.REPLACE_HOST]
     if facts.installation is InstallationKind.ROLES and not facts.waits_for_space:
-        silent.append(Action.GIVE_UP_HOST)
+        silent.append(StepKind.GIVE_UP_HOST)
     by_state = {
         HostState.SILENT: silent,
-        HostState.LOST: [Action.REPLACE_LOST_HOST],
-        HostState.RUNNING: [Action.READ_LOG],
-        HostState.RESTARTING: [Action.AWAIT_RESTART],
-        HostState.JOINING: [Action.AWAIT_JOIN],
+        HostState.LOST: [StepKind.REPLACE_LOST_HOST],
+        HostState.RUNNING: [StepKind.READ_LOG],
+        HostState.RESTARTING: [StepKind.AWAIT_RESTART],
+        HostState.JOINING: [StepKind.AWAIT_JOIN],
     }
     groups = ((steps, [host for host in hosts if host.state is state]) for state, steps in by_state.items())
     return [_step(step, facts, group) for steps, group in groups if group for step in steps]
@@ -71,9 +71,9 @@ def _host_steps(facts: Facts, hosts: Sequence[HostFacts]) -> _Steps:
 def _disk_steps(facts: Facts, disks: Sequence[DiskFacts]) -> _Steps:
     """For disks that are down. One that is being drained needs no successor."""
     groups = {
-        Action.REPAIR_DISK: disks,
-        Action.REPLACE_DISK: [disk for disk in disks if not disk.is_draining],
-        Action.GIVE_UP_DISK: [disk for disk in disks if disk.is_draining],
+        StepKind.REPAIR_DISK: disks,
+        StepKind.REPLACE_DISK: [disk for disk in disks if not disk.is_draining],
+        StepKind.GIVE_UP_DISK: [disk for disk in disks if disk.is_draining],
     }
     return [_step(step, facts, disks=group) for step, group in groups.items() if group]
 
@@ -87,13 +87,13 @@ def _missing(facts: Facts, *, is_out: bool | None = None) -> _Steps:
 
 def _stopped_work(facts: Facts) -> _Steps:
     """What stops the repair or the move, even if all disks work."""
-    steps = [_step(Action.RESUME_REPAIR, facts)] if facts.is_repair_paused else []
+    steps = [_step(StepKind.RESUME_REPAIR, facts)] if facts.is_repair_paused else []
     if facts.is_moving and facts.is_rebalance_paused:
-        steps.append(_step(Action.RESUME_REBALANCE, facts))
+        steps.append(_step(StepKind.RESUME_REBALANCE, facts))
     if facts.is_drain_damaged:
-        steps.append(_step(Action.DELETE_DAMAGED, facts))
+        steps.append(_step(StepKind.DELETE_DAMAGED, facts))
     if (blocking := [disk for disk in facts.disks if disk.blocks_move]) and facts.can_cancel:
-        steps.append(_step(Action.CANCEL_CHANGE, facts))
+        steps.append(_step(StepKind.CANCEL_CHANGE, facts))
     return [*steps, *(_more_space(facts, blocking or _short(facts)) if blocking or facts.waits_for_space else ())]
 
 
@@ -110,16 +110,16 @@ def _more_space(facts: Facts, short: Sequence[DiskFacts]) -> _Steps:
     """More disks do not help where a small one is the limit. `short`: those that lack space, if they are known."""
     small = [disk for disk in short or facts.disks if disk.is_small and not disk.is_draining]
     others = [disk for disk in short if disk not in small]
-    steps = [_step(Action.REPLACE_SMALL_DISK, facts, disks=small)] if small else []
+    steps = [_step(StepKind.REPLACE_SMALL_DISK, facts, disks=small)] if small else []
     if (others or not small) and facts.new_disks:
         steps.append(_use_new_disks(facts))
     elif others or not small:
-        steps.append(describe(Action.ADD_DISK, facts.installation, [disk.host for disk in others if disk.host]))
-    return [*steps, _step(Action.FREE_SPACE, facts)]
+        steps.append(describe(StepKind.ADD_DISK, facts.installation, [disk.host for disk in others if disk.host]))
+    return [*steps, _step(StepKind.FREE_SPACE, facts)]
 
 
 def _use_new_disks(facts: Facts) -> NextStep:
-    return replace(_step(Action.USE_NEW_DISKS, facts), devices=facts.new_disks)
+    return replace(_step(StepKind.USE_NEW_DISKS, facts), devices=facts.new_disks)
 
 
 def _space(facts: Facts, short: Sequence[DiskFacts]) -> _Steps:
@@ -127,7 +127,7 @@ def _space(facts: Facts, short: Sequence[DiskFacts]) -> _Steps:
     is_leaving = bool(short) and all(disk.is_draining for disk in short)
     if not (facts.is_moving and (facts.is_growing or is_leaving)):
         return _more_space(facts, short)
-    return [*_missing(facts, is_out=False), *_stopped_work(facts)] or [_step(Action.AWAIT_MOVE, facts)]
+    return [*_missing(facts, is_out=False), *_stopped_work(facts)] or [_step(StepKind.AWAIT_MOVE, facts)]
 
 
 def _majority(facts: Facts) -> _Steps:
@@ -137,25 +137,25 @@ def _majority(facts: Facts) -> _Steps:
         return []
     kind = facts.installation
     last = (
-        describe(Action.CONTINUE_ALONE, kind, [outage.survivor])
+        describe(StepKind.CONTINUE_ALONE, kind, [outage.survivor])
         if outage.survivor
-        else _step(Action.READ_RECOVERY, facts)
+        else _step(StepKind.READ_RECOVERY, facts)
     )
-    return [describe(Action.START_VOTERS, kind, outage.absent), last]
+    return [describe(StepKind.START_VOTERS, kind, outage.absent), last]
 
 
 def _members(facts: Facts, outage: Outage) -> _Steps:
     """For a database that has stopped."""
     kind = facts.installation
-    start = [describe(Action.START_VOTERS, kind, outage.unreachable)] if outage.unreachable else []
+    start = [describe(StepKind.START_VOTERS, kind, outage.unreachable)] if outage.unreachable else []
     if not outage.holder and start:
-        return [*start, _step(Action.READ_RECOVERY, facts)]
+        return [*start, _step(StepKind.READ_RECOVERY, facts)]
     if not (outage.holder and outage.addresses) or outage.restarts_by_itself:
-        return [_step(Action.AWAIT_DATABASE, facts)]
+        return [_step(StepKind.AWAIT_DATABASE, facts)]
     if outage.survivor:
         return _majority(facts)
-    mount = [describe(Action.MOUNT_DATABASE_DISK, kind, outage.emptied)] if outage.emptied else []
-    return [*start, *mount, describe(Action.CONTINUE_WITHOUT, kind, [outage.holder], words=outage.addresses)]
+    mount = [describe(StepKind.MOUNT_DATABASE_DISK, kind, outage.emptied)] if outage.emptied else []
+    return [*start, *mount, describe(StepKind.CONTINUE_WITHOUT, kind, [outage.holder], words=outage.addresses)]
 
 
 # --- the rule of each condition
@@ -171,20 +171,22 @@ def _reduced(facts: Facts, _: str) -> _Steps:
     steps = [*_missing(facts), *_stopped_work(facts)]
     if _full(facts) and not (facts.is_moving or facts.waits_for_space):  # they cannot take their missing fragments
         steps += _more_space(facts, _full(facts))
-    steps = steps or _arrivals(facts) or [_step(Action.AWAIT_MOVE if facts.is_moving else Action.AWAIT_REPAIR, facts)]
+    steps = (
+        steps or _arrivals(facts) or [_step(StepKind.AWAIT_MOVE if facts.is_moving else StepKind.AWAIT_REPAIR, facts)]
+    )
     damaged = [disk for disk in facts.disks if disk.has_errors and not disk.is_down]
-    return [_step(Action.CHECK_DISK, facts, disks=damaged), *steps] if damaged and not _missing(facts) else steps
+    return [_step(StepKind.CHECK_DISK, facts, disks=damaged), *steps] if damaged and not _missing(facts) else steps
 
 
 def _critical(facts: Facts, subject: str) -> _Steps:
     steps = _reduced(facts, subject)
     says_so = (
-        {Action.START_HOST, Action.READ_LOG, Action.AWAIT_RESTART}
+        {StepKind.START_HOST, StepKind.READ_LOG, StepKind.AWAIT_RESTART}
         if facts.installation is InstallationKind.NODES
         else set()
     )
-    is_said = any(one.step in {*says_so, Action.AWAIT_MOVE, Action.AWAIT_REPAIR} for one in steps)
-    return steps if is_said else [*steps, _step(Action.KEEP_RUNNING, facts)]
+    is_said = any(one.step in {*says_so, StepKind.AWAIT_MOVE, StepKind.AWAIT_REPAIR} for one in steps)
+    return steps if is_said else [*steps, _step(StepKind.KEEP_RUNNING, facts)]
 
 
 def _arrivals(facts: Facts) -> _Steps:
@@ -192,28 +194,28 @@ def _arrivals(facts: Facts) -> _Steps:
 
 
 def _unknown(facts: Facts, _: str) -> _Steps:
-    return [*_missing(facts, is_out=False), *_stopped_work(facts)] or [_step(Action.AWAIT_COMPARISON, facts)]
+    return [*_missing(facts, is_out=False), *_stopped_work(facts)] or [_step(StepKind.AWAIT_COMPARISON, facts)]
 
 
 def _lost(facts: Facts, _: str) -> _Steps:
     missing = _missing(facts)
-    return [*missing, _step(Action.LIST_LOSSES if missing else Action.RESTORE_OBJECTS, facts)]
+    return [*missing, _step(StepKind.LIST_LOSSES if missing else StepKind.RESTORE_OBJECTS, facts)]
 
 
 def _unreadable(facts: Facts, subject: str) -> _Steps:
     """One with a subject comes from `zapfs fsck`, which has its own list."""
-    return [] if subject else [*_missing(facts), _step(Action.RESTORE_OBJECTS, facts)]
+    return [] if subject else [*_missing(facts), _step(StepKind.RESTORE_OBJECTS, facts)]
 
 
 def _census(facts: Facts, subject: str) -> _Steps:
     if majority := _majority(facts):
-        return [majority[0], _step(Action.RUN_FSCK, facts)]
-    return [] if subject else _missing(facts, is_out=False) or [_step(Action.AWAIT_CENSUS, facts)]
+        return [majority[0], _step(StepKind.RUN_FSCK, facts)]
+    return [] if subject else _missing(facts, is_out=False) or [_step(StepKind.AWAIT_CENSUS, facts)]
 
 
 def _reads(facts: Facts, _: str) -> _Steps:
     """If nothing is down, the disks with the data were given up, and the layout is about to do without them."""
-    return _missing(facts) or _stopped_work(facts) or [_step(Action.AWAIT_COMPARISON, facts)]
+    return _missing(facts) or _stopped_work(facts) or [_step(StepKind.AWAIT_COMPARISON, facts)]
 
 
 def _writes(facts: Facts, _: str) -> _Steps:
@@ -227,7 +229,7 @@ def _too_few_devices(facts: Facts) -> _Steps:
         return _space(facts, ())
     if facts.new_disks:
         return [_use_new_disks(facts)]
-    return _arrivals(facts) or [_step(Action.CHANGE_LAYOUT, facts)]
+    return _arrivals(facts) or [_step(StepKind.CHANGE_LAYOUT, facts)]
 
 
 def _layout(facts: Facts, storage_class: str) -> _Steps:
@@ -253,7 +255,7 @@ def _single_point(facts: Facts, subject: str) -> _Steps:
 def _role_down(facts: Facts, subject: str) -> _Steps:
     hosts = [host for host in facts.hosts if subject in host.roles]
     if facts.outage and hosts and hosts[0].name in facts.outage.absent and hosts[0].state is not HostState.LOST:
-        return [_step(Action.START_VOTERS, facts, hosts)]
+        return [_step(StepKind.START_VOTERS, facts, hosts)]
     return _host_steps(facts, hosts)
 
 
@@ -262,7 +264,7 @@ def _member_down(facts: Facts, subject: str) -> _Steps:
     if subject in facts.copying_members:
         return []
     running = [host for host in facts.hosts if subject in host.roles and host.state is HostState.RUNNING]
-    return [_step(Action.CHECK_MEMBER, facts, running)] if running else _role_down(facts, subject)
+    return [_step(StepKind.CHECK_MEMBER, facts, running)] if running else _role_down(facts, subject)
 
 
 def _named(facts: Facts, subject: str) -> list[DiskFacts]:
@@ -286,7 +288,7 @@ def _small_disk(facts: Facts, subject: str) -> _Steps:
     disks = _named(facts, subject)
     if any(disk.is_draining for disk in disks):
         return _unknown(facts, subject)
-    return [_step(Action.REPLACE_SMALL_DISK, facts, disks=disks)] if disks else []
+    return [_step(StepKind.REPLACE_SMALL_DISK, facts, disks=disks)] if disks else []
 
 
 def _move_blocked(facts: Facts, subject: str) -> _Steps:
@@ -309,25 +311,25 @@ def _gateways(facts: Facts, _: str) -> _Steps:
 _RULES: Final[Mapping[str, _Rule]] = {
     codes.OBJECTS_LOST.code: _after_majority(_lost),
     codes.OBJECTS_UNREADABLE.code: _unreadable,
-    codes.OBJECTS_UNCONFIRMED.code: lambda facts, _: [*_missing(facts, is_out=True), _step(Action.RUN_FSCK, facts)],
+    codes.OBJECTS_UNCONFIRMED.code: lambda facts, _: [*_missing(facts, is_out=True), _step(StepKind.RUN_FSCK, facts)],
     codes.CENSUS_INCOMPLETE.code: _census,
     codes.REDUNDANCY_CRITICAL.code: _after_majority(_critical),
     codes.REDUNDANCY_REDUCED.code: _after_majority(_reduced),
     codes.REDUNDANCY_UNKNOWN.code: _after_majority(_unknown),
     codes.READS_UNAVAILABLE.code: _after_majority(_reads),
     codes.WRITES_UNAVAILABLE.code: _after_majority(_writes),
-    codes.READS_UNCONFIRMED.code: _after_majority(lambda facts, _: [_step(Action.AWAIT_HEARTBEATS, facts)]),
-    codes.WRITES_UNCONFIRMED.code: _after_majority(lambda facts, _: [_step(Action.AWAIT_HEARTBEATS, facts)]),
+    codes.READS_UNCONFIRMED.code: _after_majority(lambda facts, _: [_step(StepKind.AWAIT_HEARTBEATS, facts)]),
+    codes.WRITES_UNCONFIRMED.code: _after_majority(lambda facts, _: [_step(StepKind.AWAIT_HEARTBEATS, facts)]),
     codes.LAYOUT_DEGRADED.code: _after_majority(_layout),
     codes.SINGLE_POINT_OF_FAILURE.code: _single_point,
     codes.MOVE_BLOCKED.code: _move_blocked,
-    codes.REPAIR_PAUSED.code: lambda facts, _: [_step(Action.RESUME_REPAIR, facts)],
+    codes.REPAIR_PAUSED.code: lambda facts, _: [_step(StepKind.RESUME_REPAIR, facts)],
     codes.DISK_DOWN.code: _disk_down,
     codes.DISK_FULL.code: _disk_full,
     codes.DISK_NEARLY_FULL.code: _disk_full,
     SMALL_DISK: _small_disk,
     REBUILD_WAITS_FOR_SPACE: lambda facts, _: [*_missing(facts), *_more_space(facts, _short(facts))],
-    NO_ROOM_TO_REBUILD: lambda facts, _: [*_space(facts, _short(facts)), _step(Action.KEEP_SPARE_DISK, facts)],
+    NO_ROOM_TO_REBUILD: lambda facts, _: [*_space(facts, _short(facts)), _step(StepKind.KEEP_SPARE_DISK, facts)],
     codes.HOST_DOWN.code: _role_down,
     codes.GATEWAY_DOWN.code: _role_down,
     codes.MANAGER_DOWN.code: _role_down,

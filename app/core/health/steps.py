@@ -11,7 +11,7 @@ from app.core.health.facts import DiskFacts, InstallationKind
 _NAMES_MAX: Final = 4  # in one text; the conditions of the disks and hosts name the others
 
 
-class Action(StrEnum):
+class StepKind(StrEnum):
     """An operator's action."""
 
     START_HOST = auto()
@@ -57,7 +57,7 @@ class Action(StrEnum):
 class NextStep:
     """A step with its targets. `hosts`: machine names under `zapfs node`, otherwise node IDs. `devices`: numbers."""
 
-    step: Action
+    step: StepKind
     text: str
     hosts: tuple[str, ...] = ()
     devices: tuple[int, ...] = ()
@@ -71,24 +71,24 @@ _DELETE_DAMAGED: Final = (
     "delete the object versions that `zapfs admin loss list` shows (also with --acknowledged) and wait for garbage "
     "collection, or give up the draining disk with "
 )
-_TEXTS: Final[Mapping[Action, str | Mapping[InstallationKind, str]]] = {
-    Action.START_HOST: {
+_TEXTS: Final[Mapping[StepKind, str | Mapping[InstallationKind, str]]] = {
+    StepKind.START_HOST: {
         _NODES: "start {machines} if {it_is} off, and otherwise run `journalctl -u zapfs-node` there. Do not stop "
         "another machine",
         _ROLES: "start the host{s} {hosts}, or repair the network to {them}",
     },
-    Action.READ_LOG: {_NODES: "run `journalctl -u zapfs-node` on {hosts} for the cause. Do not stop another machine"},
-    Action.REPLACE_HOST: {
+    StepKind.READ_LOG: {_NODES: "run `journalctl -u zapfs-node` on {hosts} for the cause. Do not stop another machine"},
+    StepKind.REPLACE_HOST: {
         _NODES: "if {it_is} lost, replace {them} with `zapfs node token --replace {host}`",
         _ROLES: "if {it} failed permanently, replace {them}: start a new file host, and run "
         "`zapfs admin cluster replace-devices {host} --by NUMBER`",
     },
-    Action.REPLACE_LOST_HOST: {
+    StepKind.REPLACE_LOST_HOST: {
         _NODES: "run `zapfs node token --replace {host}`, and join a new machine with it to replace {hosts}"
     },
-    Action.GIVE_UP_HOST: {_ROLES: "without a replacement, run `zapfs admin cluster remove-devices {host}`"},
-    Action.REPAIR_DISK: "bring {disks} back online: check {its} mount, {its} cable and `smartctl -a`",
-    Action.REPLACE_DISK: {
+    StepKind.GIVE_UP_HOST: {_ROLES: "without a replacement, run `zapfs admin cluster remove-devices {host}`"},
+    StepKind.REPAIR_DISK: "bring {disks} back online: check {its} mount, {its} cable and `smartctl -a`",
+    StepKind.REPLACE_DISK: {
         _ONE_DISK: "if it has failed, restore a backup on a new disk; see docs/reference/recovery.md",
         _SERVER: "if {it} failed, replace {them}: mount an empty disk at the same path, and run "
         "`zapfs admin disk replace {path}`",
@@ -98,20 +98,20 @@ _TEXTS: Final[Mapping[Action, str | Mapping[InstallationKind, str]]] = {
         + _NEW_DEVICE
         + " `zapfs admin cluster replace-devices {numbers} --by NUMBER`",
     },
-    Action.GIVE_UP_DISK: {
+    StepKind.GIVE_UP_DISK: {
         _SERVER: _GIVE_UP + "preview the removal with `zapfs admin disk remove {path} --lost --dry-run`",
         _NODES: _REMOVE_DEVICES,
         _ROLES: _REMOVE_DEVICES,
     },
-    Action.CHECK_DISK: "check {disks} with `smartctl -a`, because fragments on {them} were damaged or unreadable",
-    Action.ADD_DISK: {
+    StepKind.CHECK_DISK: "check {disks} with `smartctl -a`, because fragments on {them} were damaged or unreadable",
+    StepKind.ADD_DISK: {
         _ONE_DISK: "enlarge the disk, or add disks as docs/reference/disks.md describes",
         _SERVER: "add disks with `zapfs admin disk add DIRECTORY`",
         _NODES: "add disks: run `zapfs node add-disk PATH` as root on {hosts}",
         _ROLES: "add disks " + _NEW_DEVICE + " `zapfs admin cluster add-devices --waiting`",
     },
-    Action.USE_NEW_DISKS: "run `zapfs admin cluster add-devices --waiting`",
-    Action.REPLACE_SMALL_DISK: {
+    StepKind.USE_NEW_DISKS: "run `zapfs admin cluster add-devices --waiting`",
+    StepKind.REPLACE_SMALL_DISK: {
         _SERVER: "replace {disks} with a larger disk: run `zapfs admin disk add DIRECTORY`, then "
         "`zapfs admin disk remove {path}`",
         _NODES: "replace {disks} with a larger disk: run `zapfs node add-disk PATH` as root on {hosts}, then "
@@ -120,62 +120,67 @@ _TEXTS: Final[Mapping[Action, str | Mapping[InstallationKind, str]]] = {
         + _NEW_DEVICE
         + " `zapfs admin cluster replace-devices {numbers} --by NUMBER`",
     },
-    Action.FREE_SPACE: "to free space instead, delete objects or other files; `zapfs admin gc status` shows whether "
+    StepKind.FREE_SPACE: "to free space instead, delete objects or other files; `zapfs admin gc status` shows whether "
     "deleted data is waiting or held",
-    Action.KEEP_SPARE_DISK: "if you keep a spare disk instead, silence this warning",
-    Action.CANCEL_CHANGE: "run `zapfs admin cluster cancel-change`, unless you can make room",
-    Action.RESUME_REPAIR: "run `zapfs admin cluster repair --resume`",
-    Action.RESUME_REBALANCE: "run `zapfs admin cluster rebalance --resume`",
-    Action.CHANGE_LAYOUT: {
+    StepKind.KEEP_SPARE_DISK: "if you keep a spare disk instead, silence this warning",
+    StepKind.CANCEL_CHANGE: "run `zapfs admin cluster cancel-change`, unless you can make room",
+    StepKind.RESUME_REPAIR: "run `zapfs admin cluster repair --resume`",
+    StepKind.RESUME_REBALANCE: "run `zapfs admin cluster rebalance --resume`",
+    StepKind.CHANGE_LAYOUT: {
         _NODES: "add machines with `zapfs node token`, add disks with `zapfs node add-disk PATH`, or choose another "
         "profile with `zapfs admin cluster profile CLASS REDUNDANCY`",
         _ROLES: "add devices or file hosts, or choose another profile with "
         "`zapfs admin cluster profile CLASS REDUNDANCY`",
     },
-    Action.KEEP_RUNNING: "do not stop a working disk or host",
-    Action.LIST_LOSSES: "`zapfs admin loss list` shows the objects that remain unreadable",
-    Action.RESTORE_OBJECTS: "run `zapfs backup restore --repair`, or delete the objects that `zapfs admin loss list` "
+    StepKind.KEEP_RUNNING: "do not stop a working disk or host",
+    StepKind.LIST_LOSSES: "`zapfs admin loss list` shows the objects that remain unreadable",
+    StepKind.RESTORE_OBJECTS: "run `zapfs backup restore --repair`, or delete the objects that `zapfs admin loss list` "
     "shows. To accept the loss, run `zapfs admin loss acknowledge --reason TEXT --all`",
-    Action.DELETE_DAMAGED: {
+    StepKind.DELETE_DAMAGED: {
         _SERVER: _DELETE_DAMAGED + "`zapfs admin disk remove PATH --lost`",
         _NODES: _DELETE_DAMAGED + "`zapfs admin cluster remove-devices NUMBER --lost`",
         _ROLES: _DELETE_DAMAGED + "`zapfs admin cluster remove-devices NUMBER --lost`",
     },
-    Action.RUN_FSCK: "before you give up or erase a missing disk, run `zapfs fsck`, which lists the unreadable objects",
-    Action.AWAIT_RESTART: {
+    StepKind.RUN_FSCK: "before you give up or erase a missing disk, run `zapfs fsck`, which lists the "
+    "unreadable objects",
+    StepKind.AWAIT_RESTART: {
         _NODES: "wait for the restart of {hosts}, and do not stop another machine; see `zapfs admin node list`"
     },
-    Action.AWAIT_JOIN: {_NODES: "wait until {hosts} {has} joined; `journalctl -u zapfs-node` there shows the progress"},
-    Action.AWAIT_MOVE: "wait, and do not stop a disk or host until the data has moved; `zapfs admin status` shows the "
-    "progress",
-    Action.AWAIT_REPAIR: "wait, and do not stop a disk or host until the repair has finished; `zapfs admin status` "
+    StepKind.AWAIT_JOIN: {
+        _NODES: "wait until {hosts} {has} joined; `journalctl -u zapfs-node` there shows the progress"
+    },
+    StepKind.AWAIT_MOVE: "wait, and do not stop a disk or host until the data has moved; `zapfs admin status` "
     "shows the progress",
-    Action.AWAIT_COMPARISON: "wait; `zapfs admin status` shows the progress",
-    Action.AWAIT_CENSUS: "wait; if it does not advance, see `zapfs admin work`",
-    Action.AWAIT_HEARTBEATS: "wait for the next heartbeats",
-    Action.AWAIT_DATABASE: {
+    StepKind.AWAIT_REPAIR: "wait, and do not stop a disk or host until the repair has finished; `zapfs admin status` "
+    "shows the progress",
+    StepKind.AWAIT_COMPARISON: "wait; `zapfs admin status` shows the progress",
+    StepKind.AWAIT_CENSUS: "wait; if it does not advance, see `zapfs admin work`",
+    StepKind.AWAIT_HEARTBEATS: "wait for the next heartbeats",
+    StepKind.AWAIT_DATABASE: {
         _NODES: "wait for the members of the database to start; `zapfs database members` shows what each one waits for"
     },
-    Action.CHECK_MEMBER: {
+    StepKind.CHECK_MEMBER: {
         _NODES: "run `zapfs database members`, which shows whether {hosts} is catching up. Do not stop a machine"
     },
-    Action.START_VOTERS: {_NODES: "start {machines}"},
-    Action.MOUNT_DATABASE_DISK: {_NODES: "mount or repair the database disk of {machines}"},
-    Action.CONTINUE_WITHOUT: {
+    StepKind.START_VOTERS: {_NODES: "start {machines}"},
+    StepKind.MOUNT_DATABASE_DISK: {_NODES: "mount or repair the database disk of {machines}"},
+    StepKind.CONTINUE_WITHOUT: {
         _NODES: "if that is impossible, make sure that no missing machine is merely unreachable, then run "
         "`zapfs database continue-without {words} --yes` on {hosts}. That gives up any writes that no remaining member "
         "has"
     },
-    Action.CONTINUE_ALONE: {
+    StepKind.CONTINUE_ALONE: {
         _NODES: "if that is impossible, make sure that they will never start again, then run "
         "`zapfs node continue-alone` as root on {hosts}. That gives up any writes that only they had"
     },
-    Action.READ_RECOVERY: {_NODES: 'for a permanent loss, see "Most machines are down" in docs/reference/recovery.md'},
+    StepKind.READ_RECOVERY: {
+        _NODES: 'for a permanent loss, see "Most machines are down" in docs/reference/recovery.md'
+    },
 }
 
 
 def describe(
-    step: Action,
+    step: StepKind,
     kind: InstallationKind,
     hosts: Sequence[str] = (),
     disks: Sequence[DiskFacts] = (),

@@ -21,7 +21,7 @@ from app.core.health.conditions import (
     ConditionKind,
     steps_of,
 )
-from app.core.health.steps import Action, NextStep
+from app.core.health.steps import NextStep, StepKind
 
 HEALTHY: Final = "healthy"
 STATES: Final = (*SEVERITIES[:-1], HEALTHY)
@@ -116,9 +116,9 @@ def _read_condition(given: Mapping[str, Any]) -> Condition:
     """Releases before 0.7.0 send no steps, and a later one may send unknown ones. The remedy then stands alone."""
     code, severity, subject, message, remedy = (given[field.name] for field in fields(Condition))
     listed = given.get("steps")
-    if not listed or not {one["step"] for one in listed} <= set(Action):
+    if not listed or not {one["step"] for one in listed} <= set(StepKind):
         return Condition(code, severity, subject, message, remedy)
-    steps = (NextStep(Action(one["step"]), one["text"], tuple(one["hosts"]), tuple(one["devices"])) for one in listed)
+    steps = (NextStep(StepKind(one["step"]), one["text"], tuple(one["hosts"]), tuple(one["devices"])) for one in listed)
     return AdvisedCondition(code, severity, subject, message, remedy, tuple(steps))
 
 

@@ -20,7 +20,7 @@ from app.core.health.next_steps import (
     is_only_moving,
     next_steps,
 )
-from app.core.health.steps import Action
+from app.core.health.steps import StepKind
 
 ONE_DISK, SERVER, NODES, ROLES = InstallationKind
 NOT_MERGED_YET = {("node", "add-disk")}
@@ -74,9 +74,9 @@ CODES = {
     NODES: set(CHOSEN_CODES),
     ROLES: set(CHOSEN_CODES),
 }
-AWAITING_DATA = {Action.AWAIT_MOVE, Action.AWAIT_REPAIR}
-FOR_HOSTS = {Action.START_HOST, Action.REPLACE_HOST, Action.GIVE_UP_HOST}
-FOR_DISKS = {Action.REPAIR_DISK, Action.REPLACE_DISK, Action.GIVE_UP_DISK}
+AWAITING_DATA = {StepKind.AWAIT_MOVE, StepKind.AWAIT_REPAIR}
+FOR_HOSTS = {StepKind.START_HOST, StepKind.REPLACE_HOST, StepKind.GIVE_UP_HOST}
+FOR_DISKS = {StepKind.REPAIR_DISK, StepKind.REPLACE_DISK, StepKind.GIVE_UP_DISK}
 
 
 def hosts_of(kind):
@@ -130,30 +130,38 @@ def assert_sensible(code, facts, steps):
     # Nothing is started that runs, and nothing is brought back that is not down.
     assert not chosen & FOR_HOSTS or state is HostState.SILENT
     assert not chosen & FOR_DISKS or disk.is_down
-    assert Action.START_VOTERS not in chosen or facts.outage.absent
-    assert Action.RESUME_REPAIR not in chosen or facts.is_repair_paused
-    assert Action.RESUME_REBALANCE not in chosen or facts.is_rebalance_paused
-    assert Action.USE_NEW_DISKS not in chosen or facts.new_disks
-    assert Action.ADD_DISK not in chosen or not facts.new_disks
-    assert Action.ADD_DISK not in chosen or not facts.is_growing or is_stopped
-    assert Action.REPLACE_SMALL_DISK not in chosen or (disk.is_small and not disk.is_draining)
-    assert Action.CANCEL_CHANGE not in chosen or facts.can_cancel
+    assert StepKind.START_VOTERS not in chosen or facts.outage.absent
+    assert StepKind.RESUME_REPAIR not in chosen or facts.is_repair_paused
+    assert StepKind.RESUME_REBALANCE not in chosen or facts.is_rebalance_paused
+    assert StepKind.USE_NEW_DISKS not in chosen or facts.new_disks
+    assert StepKind.ADD_DISK not in chosen or not facts.new_disks
+    assert StepKind.ADD_DISK not in chosen or not facts.is_growing or is_stopped
+    assert StepKind.REPLACE_SMALL_DISK not in chosen or (disk.is_small and not disk.is_draining)
+    assert StepKind.CANCEL_CHANGE not in chosen or facts.can_cancel
     # Nothing is awaited that cannot end.
-    assert not chosen & {*AWAITING_DATA, Action.AWAIT_COMPARISON} or not (is_missing or is_stopped)
-    assert Action.AWAIT_MOVE not in chosen or facts.is_moving
-    assert Action.AWAIT_REPAIR not in chosen or not (disk.is_full and not disk.is_draining)
-    assert Action.AWAIT_CENSUS not in chosen or not is_missing
-    assert Action.AWAIT_RESTART not in chosen or state is HostState.RESTARTING
-    assert Action.AWAIT_JOIN not in chosen or state is HostState.JOINING
+    assert not chosen & {*AWAITING_DATA, StepKind.AWAIT_COMPARISON} or not (is_missing or is_stopped)
+    assert StepKind.AWAIT_MOVE not in chosen or facts.is_moving
+    assert StepKind.AWAIT_REPAIR not in chosen or not (disk.is_full and not disk.is_draining)
+    assert StepKind.AWAIT_CENSUS not in chosen or not is_missing
+    assert StepKind.AWAIT_RESTART not in chosen or state is HostState.RESTARTING
+    assert StepKind.AWAIT_JOIN not in chosen or state is HostState.JOINING
     if facts.outage and facts.outage.absent and not facts.outage.has_leader:
-        assert not chosen & {*AWAITING_DATA, Action.AWAIT_COMPARISON, Action.AWAIT_CENSUS, Action.AWAIT_HEARTBEATS}
+        assert not chosen & {
+            *AWAITING_DATA,
+            StepKind.AWAIT_COMPARISON,
+            StepKind.AWAIT_CENSUS,
+            StepKind.AWAIT_HEARTBEATS,
+        }
     # Advice that cannot help.
-    assert Action.ADD_DISK not in chosen or not (disk.is_small and not disk.is_draining) or not disk.is_full
-    assert Action.GIVE_UP_HOST not in chosen or not facts.waits_for_space
+    assert StepKind.ADD_DISK not in chosen or not (disk.is_small and not disk.is_draining) or not disk.is_full
+    assert StepKind.GIVE_UP_HOST not in chosen or not facts.waits_for_space
     if code in ("redundancy_reduced", "redundancy_critical") and not facts.outage:  # every obstacle is named
-        assert (Action.REPAIR_DISK in chosen, Action.RESUME_REPAIR in chosen) == (disk.is_down, facts.is_repair_paused)
+        assert (StepKind.REPAIR_DISK in chosen, StepKind.RESUME_REPAIR in chosen) == (
+            disk.is_down,
+            facts.is_repair_paused,
+        )
         assert all(any(one.hosts == ("c",) for one in steps) for host in facts.hosts if host.is_missing)
-        assert Action.FREE_SPACE in chosen or not (facts.waits_for_space or disk.blocks_move)
+        assert StepKind.FREE_SPACE in chosen or not (facts.waits_for_space or disk.blocks_move)
 
 
 @cache
@@ -187,7 +195,7 @@ def test_steps_are_sensible_and_their_commands_exist_in_every_combination_of_fac
             used |= {one.step for one in steps}
     for command in {command for text in texts for command in re.findall("`(zapfs .*?)`", text)}:
         assert_exists(command, kind)
-    assert kind is not NODES or used == set(Action) - {Action.GIVE_UP_HOST}
+    assert kind is not NODES or used == set(StepKind) - {StepKind.GIVE_UP_HOST}
 
 
 def chosen(kind, facts):
@@ -196,16 +204,16 @@ def chosen(kind, facts):
 
 def test_full_disks_and_damaged_data_have_steps_of_their_own():
     facts = Facts(SERVER, disks=(replace(DISK, is_full=True),))
-    assert chosen(codes.WRITES_UNAVAILABLE, facts) == [Action.ADD_DISK, Action.FREE_SPACE]
-    assert chosen(codes.OBJECTS_LOST, facts) == [Action.RESTORE_OBJECTS]
+    assert chosen(codes.WRITES_UNAVAILABLE, facts) == [StepKind.ADD_DISK, StepKind.FREE_SPACE]
+    assert chosen(codes.OBJECTS_LOST, facts) == [StepKind.RESTORE_OBJECTS]
 
 
 def test_damage_during_a_move_is_not_attributed_to_the_move():
     facts = Facts(ROLES, disks=(DISK,), is_moving=True)
-    assert (is_only_moving(facts), chosen(codes.REDUNDANCY_REDUCED, facts)) == (True, [Action.AWAIT_MOVE])
+    assert (is_only_moving(facts), chosen(codes.REDUNDANCY_REDUCED, facts)) == (True, [StepKind.AWAIT_MOVE])
     damaged = replace(facts, disks=(replace(DISK, has_errors=True),))
-    assert (is_only_moving(damaged), chosen(codes.REDUNDANCY_REDUCED, damaged)[0]) == (False, Action.CHECK_DISK)
-    assert chosen(codes.REDUNDANCY_REDUCED, replace(facts, is_drain_damaged=True)) == [Action.DELETE_DAMAGED]
+    assert (is_only_moving(damaged), chosen(codes.REDUNDANCY_REDUCED, damaged)[0]) == (False, StepKind.CHECK_DISK)
+    assert chosen(codes.REDUNDANCY_REDUCED, replace(facts, is_drain_damaged=True)) == [StepKind.DELETE_DAMAGED]
 
 
 def test_text_names_few_of_many_disks_and_the_step_has_all():

@@ -15,7 +15,7 @@ from app.core.health import codes
 from app.core.health.causes import explain
 from app.core.health.conditions import Condition
 from app.core.health.next_steps import REBUILD_WAITS_FOR_SPACE, SMALL_DISK
-from app.core.health.steps import Action
+from app.core.health.steps import StepKind
 from app.core.health.verdict import Verdict, judge
 from app.core.metadata_copies import MetadataCopies
 from app.core.placement.cluster_map import HealingProgress, RedundancyCounts
@@ -94,10 +94,10 @@ def test_status_of_an_earlier_or_later_release_is_shown_with_its_remedies(degrad
 
 def test_steps_name_their_hosts_and_devices(degraded):
     assert [(one.step, one.hosts, one.devices) for one in degraded.cluster_status.next_steps()] == [
-        (Action.START_HOST, ("c",), ()),
-        (Action.REPLACE_HOST, ("c",), ()),
-        (Action.REPAIR_DISK, ("b",), (2,)),
-        (Action.REPLACE_DISK, ("b",), (2,)),
+        (StepKind.START_HOST, ("c",), ()),
+        (StepKind.REPLACE_HOST, ("c",), ()),
+        (StepKind.REPAIR_DISK, ("b",), (2,)),
+        (StepKind.REPLACE_DISK, ("b",), (2,)),
     ]
 
 
@@ -107,13 +107,13 @@ def test_server_has_the_steps_of_a_server(cluster):
     status = ClusterStatus(SimpleNamespace(state=lambda: state), cluster, int, copies=lambda: MetadataCopies("/db"))
     status.disk_paths = lambda: {"/disks/my b": state.placement.devices[2].device_id}
     repair, replacement, *_ = status.next_steps()
-    assert (repair.step, replacement.devices) == (Action.REPAIR_DISK, (2,))
+    assert (repair.step, replacement.devices) == (StepKind.REPAIR_DISK, (2,))
     assert "`zapfs admin disk replace '/disks/my b'`" in replacement.text
 
 
 def test_running_machine_is_not_to_be_started_when_one_of_its_roles_is_down(cluster):
     cluster.nodes["file-c"] = replace(cluster.nodes["file-c"], up=False)
-    assert [one.step for one in cluster.cluster_status.next_steps()] == [Action.READ_LOG]
+    assert [one.step for one in cluster.cluster_status.next_steps()] == [StepKind.READ_LOG]
 
 
 def test_small_disk_is_the_cause_of_its_being_full(cluster):
@@ -147,10 +147,10 @@ def test_host_that_is_not_rebuilt_for_lack_of_space_is_not_awaited(cluster):
         if one.code in (REBUILD_WAITS_FOR_SPACE, "redundancy_reduced"):
             steps = [(step.step, *step.hosts) for step in one.steps]
             assert steps == [
-                (Action.START_HOST, "c"),
-                (Action.REPLACE_HOST, "c"),
-                (Action.ADD_DISK, "a"),
-                (Action.FREE_SPACE,),
+                (StepKind.START_HOST, "c"),
+                (StepKind.REPLACE_HOST, "c"),
+                (StepKind.ADD_DISK, "a"),
+                (StepKind.FREE_SPACE,),
             ]
 
 
