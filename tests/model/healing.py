@@ -141,7 +141,7 @@ def problems(world):
             if held is None or not held[2] or held[1] != blob.fragments[index]:
                 found.append(f"fragment {index} of {blob.name.blob_id.hex()} is not whole on device {home}")
     for number, device in world.devices.items():
-        if truth.devices[number].state == OUT:
+        if number not in truth.devices or truth.devices[number].state == OUT:
             continue
         for fragment in device.held_by_id:
             homes = truth.homes(fragment)

@@ -45,13 +45,13 @@ PROFILES = (
     erasure_coded_profile(0, "CODED", 4, 2),
     replicated_profile(0, "TWO", 2),
 )
-CHUNK = 96
 
 
 class World:
     """See the module docstring. `live`: acknowledged and not deleted."""
 
     groups = GROUPS
+    chunk_bytes = 96
 
     def __init__(self, seed, calm=False, devices=None):
         self.random = Random(seed)
@@ -272,7 +272,7 @@ class World:
 
     def made(self, profile):
         """A new blob, nowhere yet."""
-        chunk, ref_id = self.random.randbytes(CHUNK), self.fresh_id()
+        chunk, ref_id = self.random.randbytes(self.chunk_bytes), self.fresh_id()
         chunk_id = chunk_id_for(profile.number, partition_digest(blake3(chunk).digest(), ref_id))
         name = BlobName(blob_id_for(profile.number, self.fresh_id()), chunk_id, ref_id)
         return Blob(name, profile, chunk, self.truth.current.epoch)
