@@ -143,6 +143,7 @@ SILENCES_MAX: Final = 100
 SILENCE_DAYS_MAX: Final = 36_500
 REASON_CHARS_MAX: Final = 500  # of an operator's reason for a silence or an acknowledgement
 DISK_NEARLY_FULL_PERCENT: Final = 90
+UPLOAD_RESERVE_PERCENT: Final = 2  # of a device, besides one chunk; a drain that is accepted leaves 3 %
 SURVEY_STEPS: Final = 64  # maintenance steps between two listings of the sparse segments, at most
 RESCAN_FINDINGS_MAX: Final = 1_000  # damaged regions that a recovery reports one by one; further ones are counted
 

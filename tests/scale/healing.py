@@ -16,6 +16,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from time import monotonic, process_time
 from typing import NamedTuple
@@ -135,7 +136,8 @@ class Server:
                     writes[homes[index]].append(
                         (BlobName(fragment_id(name.blob_id, index), chunk_id, name.ref_id), data)
                     )
-            bulk.write_fragments(self.devices.__getitem__, writes)
+            outcomes = bulk.run_all(partial(self.devices[number].put_bulk, each) for number, each in writes.items())
+            assert not any(map(any, outcomes))
             self.store.commit(chunked(b"%d" % start, *entries))
 
     def replace_disk(self, old: int, state: str = OUT) -> int:

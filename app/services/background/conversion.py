@@ -16,6 +16,7 @@ from app.core.errors import Full, StoreError, Unavailable
 from app.core.model import BlobId, Bucket, BucketId, Upload, Version
 from app.core.placement.capacity import Capacity
 from app.core.placement.cluster_map import IN, REBALANCE, STANDARD, Conversion, Placement, profile_number_of
+from app.core.placement.upload_reserve import reserve_bytes
 from app.ports.metadata import MetadataStore
 from app.ports.storage import ChunkStoreStats
 from app.runtime.tasks import Throttle
@@ -73,7 +74,7 @@ class _StepEnded(Exception):
 
 
 class _SpaceIsShort(Exception):
-    """The conversion waits for garbage collection."""
+    """The conversion waits for garbage collection, or for more space."""
 
 
 _Row = tuple[Upload | Version, tuple[bytes, bytes, int | bytes]]
@@ -116,7 +117,7 @@ class ProfileConverter:
         self._until_s = self._deps.monotonic() + _STEP_SECONDS
         before = replace(position)
         try:
-            self._require_headroom(position)
+            self._require_headroom(job.storage_class, position)
             has_more = all(self._handle(view.placement, job, position, row) for row in page)
         except _StepEnded:
             has_more = True
@@ -172,7 +173,7 @@ class ProfileConverter:
         """False if the object is to be tried again after a pause. Raises what ends a step."""
         stored, cursor = row
         try:
-            self._convert(placement, job.storage_class, stored, partial(self._count, position))
+            self._convert(placement, job.storage_class, stored, partial(self._count, job.storage_class, position))
         except (Full, IncompleteChunk, WeakerChunk):
             raise
         except StoreError as error:
@@ -205,22 +206,24 @@ class ProfileConverter:
         elif not stored.delete_marker:
             self._rewriter.move(stored, target, is_misplaced, moved)
 
-    def _count(self, position: _Position, length: int) -> None:
+    def _count(self, storage_class: str, position: _Position, length: int) -> None:
         position.converted_bytes += length
         self._attempts = 0
         self._throttle.spend(length)
         self._unchecked_bytes += length
-        self._require_headroom(position)
+        self._require_headroom(storage_class, position)
         if self._deps.monotonic() >= self._until_s:
             raise _StepEnded
 
-    def _require_headroom(self, position: _Position) -> None:
+    def _require_headroom(self, storage_class: str, position: _Position) -> None:
         """Raise _SpaceIsShort while a device is nearly full and freed chunks await collection. Half of the free space
-        may always be used, or a conversion could not relieve devices that are nearly full already."""
+        may be used, or a conversion could not relieve devices that are nearly full already. Only such a conversion
+        may use the reserve for uploads."""
         if position.free_before and self._unchecked_bytes < _SPACE_CHECK_BYTES:
             return
         view = self._deps.view()
-        fills = Capacity(view.placement, view.health).measured(IN)
+        capacity = Capacity(view.placement, view.health)
+        fills = capacity.measured(IN)
         stats = self._deps.device_stats(list(fills))  # reports are seconds old, but only they know of shared pools
         free = {str(n): min(self._bytes_free(n, one), fills[n].size - fills[n].used) for n, one in stats.items()}
         is_collected = not self._deps.store.gc_counts(1).blobs_waiting
@@ -232,6 +235,13 @@ class ProfileConverter:
                     f"device {number} is nearly full; waiting for garbage collection to free old chunks (gc_grace_s)"
                     + (", which are held until the next backup" if held_data(self._deps.store).stored_bytes else "")
                 )
+        if short := [n for n in sorted(stats) if free[str(n)] < reserve_bytes(fills[n].size) + _SPACE_CHECK_BYTES]:
+            now, then = (capacity.projected(view.placement, converted) for converted in ("", storage_class))
+            for number in then.keys() & short:
+                if then[number].used > (now[number].used if number in now else 0):
+                    raise _SpaceIsShort(
+                        f"the remaining space of device {number} is reserved for uploads; add disks or delete objects"
+                    )
         self._unchecked_bytes = 0
 
     def _bytes_free(self, number: int, stats: ChunkStoreStats) -> int:

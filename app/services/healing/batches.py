@@ -20,6 +20,7 @@ from app.ports.storage import BlobName, DeviceStore, ErasureCodec
 from app.runtime.greenlets import run_beside
 from app.runtime.tasks import Throttle
 from app.services.healing.redundancy import ClusterView, DataDeps, FragmentLocations, FragmentPlace
+from app.services.healing.reserve import Reserved, ReservingWriter, Target
 from app.services.placement.fragments import reconstruct
 
 T = TypeVar("T")
@@ -63,7 +64,10 @@ def in_batches(items: Sequence[T]) -> list[Sequence[T]]:
 class FragmentBatches:
     """A call reads at most as many bytes at a time as the largest chunk has. No method raises StoreError."""
 
-    def __init__(self, data: DataDeps, throttle: Throttle, monotonic: Callable[[], float]) -> None:
+    def __init__(
+        self, data: DataDeps, writer: ReservingWriter, throttle: Throttle, monotonic: Callable[[], float]
+    ) -> None:
+        self._writer = writer
         self._data = data
         self._throttle = throttle
         self._monotonic = monotonic
@@ -75,6 +79,8 @@ class FragmentBatches:
         returns their number."""
         written = 0
         while blobs and self._are_usable([number for _, number in (*plan.sources, *plan.targets)]):
+            if not all(self._writer.has_room(Target(number)) for _, number in plan.targets):
+                break
             sources = self._read_sources(plan, blobs)
             ready = [blob for blob in blobs if blob.blob_id in sources]
             if not ready:
@@ -87,9 +93,8 @@ class FragmentBatches:
                 break
             left = list(range(len(ready)))
             for index, number in plan.targets:  # in order, and none after a failure: see RestorePlaces
-                stored = (
-                    self._write(number, [(ready[at].fragment(index), made[index][at]) for at in left]) if left else []
-                )
+                fragments = [(ready[at].fragment(index), made[index][at]) for at in left]
+                stored = self._write(Target(number), fragments) if left else []
                 left = list(compress(left, stored))
                 for at in left:
                     ready[at].add_location(index, number)
@@ -97,10 +102,10 @@ class FragmentBatches:
             blobs = [blob for blob in blobs if blob.blob_id not in sources]
         return written
 
-    def copy(self, names: Sequence[BlobName], source: int, target: int) -> list[BlobId]:
+    def copy(self, names: Sequence[BlobName], source: int, target: Target) -> list[BlobId]:
         """Copy fragments to another device; returns those that were read back intact there."""
         copied: list[BlobId] = []
-        while names and self._are_usable([source, target]):
+        while names and self._writer.has_room(target) and self._are_usable([source, target.number]):
             found = self._read(source, [name.blob_id for name in names], limits.SMALL_BATCH_BYTES_MAX)
             fragments = [(name, data) for name, data in zip(names, found, strict=True) if data is not None]
             if not fragments:
@@ -146,17 +151,17 @@ class FragmentBatches:
         self._throttle.spend(sum(len(data) for data in found if data is not None))
         return found
 
-    def _write(self, number: int, fragments: Sequence[tuple[BlobName, memoryview]]) -> list[bool]:
+    def _write(self, target: Target, fragments: Sequence[tuple[BlobName, memoryview]]) -> list[bool]:
         """Whether each fragment is durable on the device, and was then read intact from its disk."""
         self._throttle.spend(sum(len(data) for _, data in fragments))
 
         def write(device: DeviceStore) -> list[int]:
-            for error in device.put_bulk(fragments):
-                if error is not None and not isinstance(error, Conflict):  # after Conflict, reading it back decides
+            for error in self._writer.put_bulk(target, fragments):
+                if error is not None and not isinstance(error, Conflict | Reserved):  # reading it back decides
                     raise error
             return device.verify_small([name.blob_id for name, _ in fragments])
 
-        lengths = self._call(number, write) or [0] * len(fragments)
+        lengths = self._call(target.number, write) or [0] * len(fragments)
         return [length == len(data) for (_, data), length in zip(fragments, lengths, strict=True)]
 
     def _call(self, number: int, work: Callable[[DeviceStore], T]) -> T | None:

@@ -20,6 +20,7 @@ from app.core.placement.cluster_map import Placement, blob_id_of, fragment_id
 from app.ports.storage import BlobName, DeviceStore, DiskPosition, StoredFragment, in_portions
 from app.runtime.greenlets import run_beside
 from app.services.healing.redundancy import DeviceByNumber
+from app.services.healing.reserve import ReservingWriter, Target
 
 T = TypeVar("T")
 Lengths = Mapping[BlobId, int]
@@ -129,27 +130,20 @@ def _collect(
 
 
 def write_fragments(
-    device: DeviceByNumber, fragments: Mapping[int, Sequence[tuple[BlobName, memoryview]]]
-) -> dict[int, dict[BlobId, int]]:
-    """Write fragments, given by device number; returns the lengths of those that the devices have now."""
+    writer: ReservingWriter, fragments: Mapping[Target, Sequence[tuple[BlobName, memoryview]]]
+) -> dict[Target, dict[BlobId, int]]:
+    """Returns the lengths of the fragments that the devices have now."""
 
-    def to_device(number: int) -> dict[BlobId, int]:
+    def to_device(target: Target) -> dict[BlobId, int]:
         stored = {}
         with suppress(StoreError):  # the caller's ordinary write finds the cause
-            errors = device(number).put_bulk(fragments[number]) if fragments[number] else []
-            for (name, data), error in zip(fragments[number], errors, strict=True):
+            errors = writer.put_bulk(target, fragments[target])
+            for (name, data), error in zip(fragments[target], errors, strict=True):
                 if error is None or isinstance(error, Conflict):
                     stored[name.blob_id] = len(data)
         return stored
 
-    return dict(zip(fragments, run_all(partial(to_device, number) for number in fragments), strict=True))
-
-
-def put_fragment(device: DeviceStore, name: BlobName, data: memoryview) -> None:
-    """As DeviceStore.put, within the device's budget for background work."""
-    (error,) = device.put_bulk([(name, data)])
-    if error is not None:
-        raise error
+    return dict(zip(fragments, run_all(partial(to_device, target) for target in fragments), strict=True))
 
 
 def pipeline(batches: Iterator[Any], *stages: Callable[[Any], object]) -> Iterator[None]:

@@ -28,17 +28,23 @@ from app.services.healing.redundancy import (
     is_write_in_progress,
     query_device,
 )
+from app.services.healing.reserve import ReservingWriter, Target
 
 _PLANS_MAX: Final = 16_384  # remembered, 1 KiB each; the blobs of a group are in few different states
 
 
 class FragmentMove(NamedTuple):
-    """A misplaced fragment on the device `source`. `is_held`: its home has it already."""
+    """A misplaced fragment on the device `source`. `is_held`: its home has it already. `frees`: see Target."""
 
     name: BlobName
     source: int
     home: int
     is_held: bool
+    frees: int | None = None
+
+    @property
+    def target(self) -> Target:
+        return Target(self.home, self.frees)
 
 
 class _Survey:
@@ -69,17 +75,22 @@ class _Survey:
 
 
 class SafeMoves:
-    """No method raises StoreError: a device that does not respond is evidence of nothing."""
+    """No method raises StoreError: a device that does not respond is evidence of nothing.
+
+    `awaited`: the homes that had no room for a move; the caller empties it."""
 
     def __init__(
         self,
         cluster: ClusterDeps,
         device: DeviceByNumber,
+        writer: ReservingWriter,
         clocks: TimeDeps,
         on_error: Callable[[int, StoreError], None],
     ) -> None:
         self._cluster = cluster
         self._device = device
+        self._writer = writer
+        self.awaited: set[Target] = set()
         self._clocks = clocks
         self._on_error = on_error
         self._epoch = -1
@@ -105,7 +116,8 @@ class SafeMoves:
 
     def plan(self, view: ClusterView, number: int, names: Iterable[BlobName]) -> list[list[FragmentMove]]:
         """The moves of each blob that has a misplaced fragment among `names`, which are on the device `number`. They
-        can include fragments on other devices. A fragment that could not be deleted after its move is left out."""
+        can include fragments on other devices. A fragment that could not be deleted after its move is left out, and
+        so is one whose home has no room."""
         surveys = _surveys(view, ((name, number) for name in names))
         silent = self._ask(view, surveys, lambda one: [(index, one.rule.home(index)) for index, _ in one.sources])
         surveys = [one for one in surveys if not any(one.rule.home(index) in silent for index, _ in one.sources)]
@@ -122,13 +134,31 @@ class SafeMoves:
         copied = [one for one, each in moves.items() if each and all(move.is_held for move in each)]
         deletable = set(self._deletable(view, copied))  # this may find further copies
         moves |= {one: self._moves_of(view, one) if one in deletable else [] for one in copied}
-        return [*plans, *filter(None, moves.values())]
+        fitting = (self._fitting(each, is_settled=is_settled) for each in (*plans, *moves.values()))
+        return list(filter(None, fitting))
+
+    def _fitting(self, moves: list[FragmentMove], *, is_settled: bool) -> list[FragmentMove]:
+        """The moves of a blob, or only the copied ones if a home has no room. Nothing is freed before `is_settled`."""
+        if is_settled:
+            moves = [_with_freed_device(move, [each.source for each in moves]) for move in moves]
+        return moves if all(map(self._has_room, moves)) else [move for move in moves if move.is_held]
+
+    def _has_room(self, move: FragmentMove) -> bool:
+        has_room = move.is_held or self._writer.has_room(move.target)
+        if not has_room:
+            self.awaited.add(move.target)
+        return has_room
 
     def _moves_of(self, view: ClusterView, survey: _Survey) -> list[FragmentMove]:
         rule, where = survey.rule, survey.blob.where
         sources = {index: min(away) for index, each in where.items() if (away := each - {rule.home(index)})}
         own = {index: number for index, number in survey.sources if survey.blob.is_on_device(index, number)}
-        movable = frozenset(one for one in sources if survey.is_at_home(one) or rule.home(one) in view.with_room)
+        movable = frozenset(
+            index
+            for index, source in sources.items()
+            if survey.is_at_home(index) or rule.home(index) in view.with_room
+            if self._has_room(_with_freed_device(survey.move(index, source), sources.values()))
+        )
         places = frozenset((index, number) for index, each in where.items() for number in each)
         is_exhaustive = self._may_be_exhaustive(view, survey)
         chosen = set(filter(survey.is_at_home, own))
@@ -225,6 +255,11 @@ class SafeMoves:
         numbers = sorted(wanted.keys() & view.up)
         responses = bulk.run_all(partial(query_device, self._device, number, wanted[number]) for number in numbers)
         return wanted.keys() - {number for number, responded in zip(numbers, responses, strict=True) if responded}
+
+
+def _with_freed_device(move: FragmentMove, sources: Collection[int]) -> FragmentMove:
+    """A home that gives up another fragment of the blob takes no additional space."""
+    return move._replace(frees=move.home if move.home in sources else move.source)
 
 
 def _surveys(view: ClusterView, misplaced: Iterable[tuple[BlobName, int]]) -> list[_Survey]:

@@ -20,7 +20,6 @@ from app.ports.storage import BlobName, DiskPosition, StoredFragment, in_portion
 from app.runtime.tasks import Throttle, run_concurrently
 from app.services.healing import bulk
 from app.services.healing.batches import FragmentBatches, in_batches
-from app.services.healing.bulk import put_fragment
 from app.services.healing.digests import count_misplaced, digests_of
 from app.services.healing.moves import FragmentMove, SafeMoves
 from app.services.healing.redundancy import (
@@ -31,9 +30,10 @@ from app.services.healing.redundancy import (
     HealingCounters,
     TimeDeps,
 )
+from app.services.healing.reserve import ReservingWriter, Target
 
 _LARGE_BLOBS_MAX: Final = 4 * limits.HEAL_AT_ONCE  # copied one by one before their old fragments are deleted together
-_REST_FACTOR_MAX: Final = 32  # then walks that wait for a failed device take 3 % of the time
+_REST_FACTOR_MAX: Final = 32  # then walks that wait for a failed device or for space take 3 % of the time
 
 
 @dataclass(slots=True)
@@ -61,18 +61,26 @@ class Rebalancer:
     """
 
     def __init__(
-        self, cluster: ClusterDeps, data: DataDeps, clocks: TimeDeps, throttle: Throttle, errors: DeviceErrors
+        self,
+        cluster: ClusterDeps,
+        data: DataDeps,
+        writer: ReservingWriter,
+        clocks: TimeDeps,
+        throttle: Throttle,
+        errors: DeviceErrors,
     ) -> None:
         self._cluster = cluster
         self._data = data
         self._clocks = clocks
         self._throttle = throttle
         self._errors = errors
-        self._batches = FragmentBatches(data, throttle, clocks.monotonic)
-        self._moves = SafeMoves(cluster, data.device, clocks, self._failed)
+        self._batches = FragmentBatches(data, writer, throttle, clocks.monotonic)
+        self._writer = writer
+        self._moves = SafeMoves(cluster, data.device, writer, clocks, self._failed)
         self._up: frozenset[int] = frozenset()
         self._steps: Iterator[None] | None = None
         self._due_ms: float = 0
+        self._retry_ms: float = math.inf  # from then on, room on an awaited device begins a walk
         self._busy_ms = 0  # of the running walk
         self._spent = 0  # the bytes that were handled before it
         self._rest_factor = 1
@@ -106,9 +114,12 @@ class Rebalancer:
         if self._moves.follow_epoch(view):
             self._steps = None  # the running walk chose its groups by the previous epoch
             self._everywhere_ms, self._due_ms, self._rest_factor = at_ms, at_ms, 1
-        elif view.up - self._up:
+        elif view.up - self._up or self._has_new_room(at_ms):
             self._due_ms, self._rest_factor = at_ms, 1
         self._up = view.up
+
+    def _has_new_room(self, at_ms: int) -> bool:
+        return at_ms >= self._retry_ms and any(map(self._writer.has_room, list(self._moves.awaited)))
 
     def _begin_walk(self, at_ms: int) -> Iterator[None]:
         everywhere = at_ms >= self._everywhere_ms
@@ -116,6 +127,7 @@ class Rebalancer:
             self._everywhere_ms = at_ms + limits.HEAL_STRAY_SCAN_SECONDS * 1000
         self._due_ms, self._busy_ms, self._spent = math.inf, 0, self._throttle.spent
         self._left, self._capable, self._damaged = 0, {}, {}
+        self._retry_ms, self._moves.awaited = math.inf, set()
         return self._walk(everywhere=everywhere)
 
     def _end_walk(self, view: ClusterView, at_ms: int) -> None:
@@ -126,7 +138,8 @@ class Rebalancer:
             rest_ms, self._everywhere_ms = limits.HEAL_RETRY_SECONDS * 1000, at_ms
             if is_in_vain:  # at most half of the time
                 rest_ms = max(rest_ms, self._busy_ms) * self._rest_factor
-        awaits_device = self._left and is_in_vain and not view.serving <= view.up
+        awaits_device = self._left and is_in_vain and (self._moves.awaited or not view.serving <= view.up)
+        self._retry_ms = at_ms + max(limits.HEAL_RETRY_SECONDS * 1000, self._busy_ms)
         self._rest_factor = min(2 * self._rest_factor, _REST_FACTOR_MAX) if awaits_device else 1
         self._due_ms = min(self._due_ms, at_ms + rest_ms)
 
@@ -204,7 +217,7 @@ class Rebalancer:
         portions = in_portions(plans, lambda moves: len(moves) * lengths[moves[0].name.blob_id], batch_bytes)
         for portion in list(portions) or [[]]:
             wanted: dict[int, dict[BlobId, int]] = defaultdict(dict)
-            for name, source, _, _ in (move for moves in portion for move in moves if not move.is_held):
+            for name, source, *_ in (move for moves in portion for move in moves if not move.is_held):
                 wanted[source][name.blob_id] = lengths[name.blob_id]
             yield _Batch(portion, lengths, bulk.read_fragments(self._data.device, wanted))
 
@@ -216,16 +229,16 @@ class Rebalancer:
         """As `_copy_home`, for fragments that were read already."""
         _, lengths, data = batch
         is_settled = self._moves.is_settled(self._cluster.view())
-        writes: dict[int, list[tuple[BlobName, memoryview]]] = defaultdict(list)
+        writes: dict[Target, list[tuple[BlobName, memoryview]]] = defaultdict(list)
         copies: dict[int, dict[BlobId, int]] = defaultdict(dict)
-        for name, _, home, is_held in moves:
+        for name, _, home, is_held, frees in moves:
             if name.blob_id in data:
-                writes[home].append((name, data[name.blob_id]))
+                writes[Target(home, frees)].append((name, data[name.blob_id]))
             if name.blob_id in data or (is_held and is_settled):
                 copies[home][name.blob_id] = lengths[name.blob_id]
         written = sum(len(fragment) for each in writes.values() for _, fragment in each)
         self._throttle.spend(written + sum(sum(each.values()) for each in copies.values()))
-        bulk.write_fragments(self._data.device, writes)
+        bulk.write_fragments(self._writer, writes)
         intact = bulk.verify_fragments(self._data.device, copies)
         return [move for move in moves if move.name.blob_id in intact]
 
@@ -257,8 +270,10 @@ class Rebalancer:
         homes = {name: home for name in page if (home := view.home(name.blob_id)) not in (None, number)}
         plans = self._moves.plan(view, number, [name for name, home in homes.items() if home in view.up])
         if view.serving <= view.up and self._moves.is_settled(view):
+            full = {target.number for target in self._moves.awaited}
             for name in homes.keys() - {move.name for moves in plans for move in moves}:
-                self._note_stuck(view, name, number)  # it waits for another fragment
+                if homes[name] not in full:
+                    self._note_stuck(view, name, number)  # it waits for another fragment
         small = set(_copy_in_order(plans, self._copy_small_home))
         deleted = self._delete(plans, [move for moves in plans if small.issuperset(moves) for move in moves])
         plans = [moves for moves in plans if not small.issuperset(moves)]
@@ -269,14 +284,16 @@ class Rebalancer:
 
     def _copy_small_home(self, moves: Sequence[FragmentMove]) -> list[FragmentMove]:
         """As `_copy_home`, in batches."""
-        ways: dict[tuple[int, int], list[FragmentMove]] = defaultdict(list)
+        ways: dict[tuple[int, Target], list[FragmentMove]] = defaultdict(list)
         for move in moves:
-            ways[move.source, move.home].append(move)
+            ways[move.source, move.target].append(move)
         intact = set[BlobId]()
-        for (source, home), alike in ways.items():
+        for (source, target), alike in ways.items():
             for batch in in_batches(alike):
-                intact.update(self._batches.copy([move.name for move in batch if not move.is_held], source, home))
-                intact.update(self._batches.verify([move.name.blob_id for move in batch if move.is_held], home))
+                intact.update(self._batches.copy([move.name for move in batch if not move.is_held], source, target))
+                intact.update(
+                    self._batches.verify([move.name.blob_id for move in batch if move.is_held], target.number)
+                )
         return [move for move in moves if move.name.blob_id in intact]
 
     def _copy_each_home(
@@ -294,13 +311,15 @@ class Rebalancer:
     def _copy_home(self, view: ClusterView, move: FragmentMove) -> bool:
         """Copy one fragment home unless it is there; returns whether it was then read there intact."""
         name = move.name
+        if not (move.is_held or self._writer.has_room(move.target)):
+            return False
         try:
             here, there = self._data.device(move.source), self._data.device(move.home)
             if not move.is_held:
                 data = here.read_fragment(name.blob_id)
                 self._throttle.spend(len(data))
                 with suppress(Conflict):  # another node wrote it meanwhile; it is verified below
-                    put_fragment(there, name, data)
+                    self._writer.put(move.target, name, data)
             self._throttle.spend(there.verify(name.blob_id))
         except Corrupt:
             self._replace_damaged_copy(view, move)
@@ -320,7 +339,7 @@ class Rebalancer:
             here, there = self._data.device(move.source), self._data.device(move.home)
             data = here.read_fragment(name.blob_id)
             if all(there.delete_many([name.blob_id])):
-                put_fragment(there, name, data)
+                self._writer.put(Target(move.home, frees=move.home), name, data)
         except StoreError as error:
             self._failed(move.source, error, name.blob_id)
             if isinstance(error, Corrupt):

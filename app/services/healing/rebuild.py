@@ -5,7 +5,7 @@ the epoch. Nothing is deleted here. After a restart, fragments that exist are sk
 """
 
 from collections import Counter, defaultdict, deque
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -32,25 +32,27 @@ from app.services.healing.redundancy import (
     is_write_in_progress,
     query_device,
 )
+from app.services.healing.reserve import ReservingWriter, Target
 from app.services.healing.sweep import RedundancyReport
 from app.services.placement.fragments import reconstruct
 
 _WHOLE_PERCENT: Final = 99  # of a group's blobs; writes in progress make the counts of healthy devices differ
 _Digests = Mapping[GroupKey, Mapping[int, GroupDigests]]
 _Reads = Mapping[BlobId, memoryview]
-_Writes = dict[int, list[tuple[BlobName, memoryview]]]
+_Writes = dict[Target, list[tuple[BlobName, memoryview]]]
 
 
 @dataclass(slots=True)
 class _Shortage:
     """An estimate of what a group lacks. `spare`: further fragments that its blobs can lose. `holders`: the devices
-    that have a fragment of nearly every blob. `indexes`: of the `missing` fragments."""
+    that have a fragment of nearly every blob. `indexes`, `homes`: of the `missing` fragments."""
 
     spare: int
     blobs: int = 0
     missing: int = 0
     holders: set[int] = field(default_factory=set)
     indexes: set[int] = field(default_factory=set)
+    homes: set[int] = field(default_factory=set)
 
 
 class _Job(NamedTuple):
@@ -70,8 +72,15 @@ class BulkRebuild:
     `suspects`: blobs with a rebuilt fragment that was not read back intact; the owner checks them."""
 
     def __init__(
-        self, data: DataDeps, clocks: TimeDeps, throttle: Throttle, counters: HealingCounters, ledger: RedundancyReport
+        self,
+        data: DataDeps,
+        writer: ReservingWriter,
+        clocks: TimeDeps,
+        throttle: Throttle,
+        counters: HealingCounters,
+        ledger: RedundancyReport,
     ) -> None:
+        self._writer = writer
         self._data = data
         self._clocks = clocks
         self._throttle = throttle
@@ -83,6 +92,7 @@ class BulkRebuild:
         self._groups: set[GroupKey] = set()
         self._resume_ms = 0
         self._plan_ms = 0
+        self._awaited: set[int] = set()  # the homes that had no room in the last pass
         self.suspects: deque[BlobId] = deque(maxlen=limits.HEAL_DAMAGED_KEPT_MAX)
 
     @property
@@ -97,6 +107,8 @@ class BulkRebuild:
         """Handle one batch; False when there is none now."""
         inputs = view.placement.current.epoch, view.placement.previous is None, view.up, view.own
         at_ms = self._clocks.monotonic_ms()
+        if self._awaited and not (self._groups or self._plan_ms) and self._with_room(self._awaited):
+            self._plan_ms = at_ms + limits.HEAL_SWEEP_SECONDS * 1000  # a little room is used by the sweep first
         if inputs != self._inputs or 0 < self._plan_ms <= at_ms:
             self._inputs, self._steps, self._resume_ms, self._plan_ms = inputs, self._run(view), 0, 0
         if at_ms < self._resume_ms:
@@ -107,7 +119,7 @@ class BulkRebuild:
         return False
 
     def _run(self, view: ClusterView) -> Iterator[None]:
-        ledger = self._ledger
+        ledger, self._awaited = self._ledger, set()
         keys = [key for key in ledger.groups if not ledger.is_healthy(view, key)]
         digests = self._digests(view, keys)
         short = {key: found for key, held in digests.items() if (found := _shortage(view, key, held)).missing}
@@ -134,6 +146,11 @@ class BulkRebuild:
             self._data.device, view, {key: view.up.intersection(view.all_homes(key)) for key in keys}
         )
 
+    def _with_room(self, homes: set[int]) -> set[int]:
+        found = {number for number in homes if self._writer.has_room(Target(number))}
+        self._awaited |= homes - found
+        return found
+
     def _wait(self) -> None:
         self._counters.errors += 1
         self._resume_ms = self._clocks.monotonic_ms() + limits.HEAL_RETRY_SECONDS * 1000
@@ -153,7 +170,8 @@ class BulkRebuild:
         position: DiskPosition | None = DiskPosition()
         in_progress: deque[Sequence[_Job]] = deque(maxlen=stages)
         rest: list[_Job] = []  # joins the next page: after a short batch, the stages would wait for each other
-        while position is not None:
+        homes = set[int]().union(*(one.homes for one in groups.values()))
+        while position is not None and self._with_room(homes):
             start: DiskPosition = position
             try:
                 page, position = self._data.device(drivers[0]).list_in_disk_order(start, limits.BULK_PAGE_NAMES)
@@ -181,7 +199,8 @@ class BulkRebuild:
         self._locate(view, jobs, lambda key, index: index in groups[key].indexes)
         jobs = [job for job in jobs if len(job.blob.where) < len(groups[job.key].indexes)]
         self._locate(view, jobs, lambda key, index: index not in groups[key].indexes)
-        planned = (_planned(view, job) for job in jobs)
+        with_room = self._with_room(set().union(*(groups[key].homes for key in {job.key for job in jobs})))
+        planned = (_planned(view, job, with_room) for job in jobs)
         return [job for job in planned if job.targets and len(job.sources) == job.profile.needed]
 
     def _locate(self, view: ClusterView, jobs: Sequence[_Job], is_wanted: Callable[[GroupKey, int], bool]) -> None:
@@ -219,14 +238,14 @@ class BulkRebuild:
                 with suppress(Corrupt):  # the sweep reports it
                     made = reconstruct(profile, codec, have, [index for index, _ in targets])
                     for index, number in targets:
-                        writes[number].append((blob.fragment(index), made[index]))
+                        writes[Target(number)].append((blob.fragment(index), made[index]))
         return writes
 
     def _write(self, view: ClusterView, batch: tuple[Sequence[_Job], _Writes]) -> None:
         """Fragments with a new home are read back later, in one pass, so that redundancy returns twice as fast."""
         jobs, writes = batch
         self._throttle.spend(sum(len(data) for fragments in writes.values() for _, data in fragments))
-        stored = bulk.write_fragments(self._data.device, writes)
+        stored = {target.number: each for target, each in bulk.write_fragments(self._writer, writes).items()}
         unread = {
             number: {one: length for one, length in lengths.items() if not is_new_home(view, one, number)}
             for number, lengths in stored.items()
@@ -241,7 +260,7 @@ class BulkRebuild:
                     self._counters.done += 1
             after = view.level(profile, view.homes(key), blob, all_responded=False)
             self._ledger.note_progress(key, profile.number, before, after)
-        if len(jobs) > 1 and not any(stored.values()):
+        if len(jobs) > 1 and not any(stored.values()) and all(map(self._writer.has_room, writes)):
             self._wait()
 
 
@@ -249,14 +268,14 @@ def _memory_bytes(job: _Job) -> int:
     return job.length * (len(job.sources) + len(job.targets))
 
 
-def _planned(view: ClusterView, job: _Job) -> _Job:
+def _planned(view: ClusterView, job: _Job, with_room: Container[int]) -> _Job:
     """Add the sources and targets. Fragments that exist on a former home are left to the rebalancing."""
     where = job.blob.where
     held = sorted((min(numbers) not in view.own, min(numbers), index) for index, numbers in where.items())
     homes = fragment_homes(job.profile, view.homes(job.key))
     return job._replace(
         sources=[(index, number) for _, number, index in held[: job.profile.needed]],
-        targets=[(index, number) for index, number in homes if index not in where and number in view.up],
+        targets=[(index, number) for index, number in homes if index not in where and number in with_room],
     )
 
 
@@ -277,5 +296,6 @@ def _shortage(view: ClusterView, key: GroupKey, held: Mapping[int, GroupDigests]
             found.missing += sum(blobs - by_index[index] for index in short)
             found.spare = min(found.spare, len(whole) - profile.needed)
             found.indexes |= short
+            found.homes |= {home for index, home in fragment_homes(profile, view.homes(key)) if index in short}
             found.holders |= {number for number, count in by_device.items() if count * 100 >= blobs * _WHOLE_PERCENT}
     return found

@@ -17,7 +17,6 @@ from app.core.placement.move_rule import MoveRule
 from app.ports.storage import BlobName
 from app.runtime.tasks import Throttle
 from app.services.healing.batches import FragmentBatches, RestorePlan
-from app.services.healing.bulk import put_fragment
 from app.services.healing.redundancy import (
     CRITICAL,
     LOST,
@@ -31,6 +30,7 @@ from app.services.healing.redundancy import (
     TimeDeps,
     is_abandoned_write,
 )
+from app.services.healing.reserve import ReservingWriter, Target
 from app.services.placement.fragments import FragmentHolder, collect_fragments, reconstruct
 
 _HANDOFFS_MAX: Final = 4  # tried for one fragment
@@ -54,10 +54,17 @@ class FragmentRepairer:
     """
 
     def __init__(
-        self, data: DataDeps, throttle: Throttle, errors: DeviceErrors, counters: HealingCounters, clocks: TimeDeps
+        self,
+        data: DataDeps,
+        writer: ReservingWriter,
+        throttle: Throttle,
+        errors: DeviceErrors,
+        counters: HealingCounters,
+        clocks: TimeDeps,
     ) -> None:
         self._data = data
-        self._batches = FragmentBatches(data, throttle, clocks.monotonic)
+        self._batches = FragmentBatches(data, writer, throttle, clocks.monotonic)
+        self._writer = writer
         self._throttle = throttle
         self.errors = errors
         self._counters = counters
@@ -83,11 +90,19 @@ class FragmentRepairer:
         """Remove a blob from `damaged`: all of its fragments were verified, or it was deleted."""
         self._damaged.pop(blob_id, None)
 
+    def has_room(self, number: int) -> bool:
+        """Whether a home may take its missing fragments."""
+        return self._writer.has_room(Target(number))
+
     def restore_missing(
         self, view: ClusterView, profile: Profile, blob: FragmentLocations, places: RestorePlaces
     ) -> list[FragmentPlace]:
         """Write the fragments that are missing at these places; returns the places where they are verified now.
         Raises no StoreError: failures are counted, and the next sweep tries again."""
+        alone = [place for place in places.alone if self.has_room(place[1]) or self._handoffs(view, blob, place[0])]
+        places = places._replace(alone=alone)
+        if not places.in_order:
+            return []
         try:
             made = self._copy_or_reconstruct(view, profile, blob, [index for index, _ in places.in_order])
         except StoreError as error:
@@ -100,12 +115,14 @@ class FragmentRepairer:
             return []
 
         def put(place: FragmentPlace) -> bool:
-            return place[0] in made and self._put(view, blob, place, made[place[0]])
+            index, number = place
+            return index in made and self._put(view, blob, index, Target(number), made[index])
 
         if any(index not in made and not blob.where.get(index) for index, _ in places.in_order):
             return list(filter(put, places.in_order))  # the others would wait for ever for a lost fragment
+        expected = [place for place in places.alone if place[1] in view.with_room and self.has_room(place[1])]
         done = list(filter(put, places.alone))
-        has_failed = any(place not in done and place[1] in view.with_room for place in places.alone)
+        has_failed = any(place not in done for place in expected)
         return done if has_failed else done + list(takewhile(put, places.together))
 
     def restore_small(self, plan: RestorePlan, blobs: Sequence[FragmentLocations]) -> None:
@@ -145,7 +162,7 @@ class FragmentRepairer:
             if not all(self._data.device(number).delete_many([name.blob_id])):
                 self._note_damaged(blob.blob_id, level)  # in use by a reader; sweeps would count it as intact
                 return False
-            return self._put(view, blob, place, fresh)
+            return self._put(view, blob, index, Target(number, frees=number), fresh)
         except StoreError as error:
             if fresh is None:
                 reachable = sum(bool(numbers & view.up) for numbers in blob.where.values())
@@ -172,12 +189,12 @@ class FragmentRepairer:
             return False
         return True
 
-    def _put(self, view: ClusterView, blob: FragmentLocations, place: FragmentPlace, data: memoryview) -> bool:
+    def _put(self, view: ClusterView, blob: FragmentLocations, index: int, target: Target, data: memoryview) -> bool:
         """Write a fragment and verify it; False on failure. When the device is full, the fragment goes to another one
         until there is space."""
-        index, number = place
+        number = target.number
         try:
-            self._store(number, blob.fragment(index), data)
+            self._store(target, blob.fragment(index), data)
         except Full:
             self._counters.errors += 1
             self._hand_off(view, blob, index, data)
@@ -189,17 +206,17 @@ class FragmentRepairer:
         self._counters.done += 1
         return True
 
-    def _store(self, number: int, name: BlobName, data: memoryview) -> None:
+    def _store(self, target: Target, name: BlobName, data: memoryview) -> None:
         """Write a fragment and verify it. A device that has an intact fragment of this id already keeps it."""
-        device = self._data.device(number)
+        number, device = target.number, self._data.device(target.number)
         self._throttle.spend(len(data))
         try:
-            put_fragment(device, name, data)
+            self._writer.put(target, name, data)
         except Conflict:
             if not self._is_intact(number, name):
                 if not all(device.delete_many([name.blob_id])):
                     raise Unavailable("a damaged fragment is in use by a reader") from None
-                put_fragment(device, name, data)
+                self._writer.put(Target(number, frees=number), name, data)
         device.verify(name.blob_id)
 
     def _is_intact(self, number: int, name: BlobName) -> bool:
@@ -210,23 +227,28 @@ class FragmentRepairer:
         return True
 
     def _hand_off(self, view: ClusterView, blob: FragmentLocations, index: int, data: memoryview) -> None:
-        """Write a fragment whose home is full to a device that has nothing of the blob; its node moves it home later.
-
-        A fragment that a device has already is copied only if that spreads a blob which is too weak."""
-        placement, homes = view.placement, view.placement.homes(blob.blob_id)
-        candidates = view.handoff_candidates(blob.blob_id, set[int]().union(*blob.where.values(), homes))
-        candidates = [number for number in candidates if placement.devices[number].state == IN]
-        with_room = [number for number in candidates if number in view.with_room]
-        candidates = with_room if with_room or blob.where.get(index) else candidates
-        rule = MoveRule(placement, placement.profiles[profile_number_of(blob.blob_id)], homes)
-        for number in rule.handoffs_for(index, blob.where, candidates)[:_HANDOFFS_MAX]:
+        """Write a fragment whose home is full to a device that has nothing of the blob; it is moved home later."""
+        for number in self._handoffs(view, blob, index):
             try:
-                self._store(number, blob.fragment(index), data)
+                self._store(Target(number, is_handoff=True), blob.fragment(index), data)
             except StoreError as error:
                 self._failed(number, error, blob.fragment(index).blob_id)
             else:
                 blob.add_location(index, number)
                 return
+
+    def _handoffs(self, view: ClusterView, blob: FragmentLocations, index: int) -> list[int]:
+        """A fragment that a device has already is copied only if that spreads a blob which is too weak."""
+        placement, homes = view.placement, view.placement.homes(blob.blob_id)
+        candidates = [
+            number
+            for number in view.handoff_candidates(blob.blob_id, set[int]().union(*blob.where.values(), homes))
+            if placement.devices[number].state == IN
+            and number in view.with_room
+            and self._writer.has_room(Target(number, is_handoff=True))
+        ]
+        rule = MoveRule(placement, placement.profiles[profile_number_of(blob.blob_id)], homes)
+        return rule.handoffs_for(index, blob.where, candidates)[:_HANDOFFS_MAX]
 
     def _copy_or_reconstruct(
         self, view: ClusterView, profile: Profile, blob: FragmentLocations, wanted: list[int]

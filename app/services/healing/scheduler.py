@@ -20,9 +20,11 @@ from app.services.healing.rebalance import Rebalancer
 from app.services.healing.rebuild import BulkRebuild
 from app.services.healing.redundancy import LOST, ClusterDeps, DataDeps, DeviceErrors, HealingCounters, TimeDeps
 from app.services.healing.repair import FragmentRepairer
+from app.services.healing.reserve import ReservingWriter
 from app.services.healing.scrub import Scrubber, ScrubSettings
 from app.services.healing.scrub_targets import RedundantDevice
-from app.services.healing.sweep import GroupSweeper, SweepQueue
+from app.services.healing.sweep import GroupSweeper
+from app.services.healing.sweep_queue import SweepQueue
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,12 +50,15 @@ class HealingScheduler:
         self._repair_throttle = self._make_throttle(clocks, REPAIR)
         self._rebalance_throttle = self._make_throttle(clocks, REBALANCE)
         self._retry_ms = 0
-        repairer = self._repairer = FragmentRepairer(data, self._repair_throttle, self._errors, self._repair, clocks)
+        writer = ReservingWriter(cluster, data.device, clocks.monotonic)
+        repairer = self._repairer = FragmentRepairer(
+            data, writer, self._repair_throttle, self._errors, self._repair, clocks
+        )
         self._incomplete = IncompleteBlobs()
         self._sweeper = GroupSweeper(data, repairer, self._incomplete, clocks)
         self._sweeps = SweepQueue(cluster, clocks, self._sweeper)
-        self._rebalancer = Rebalancer(cluster, data, clocks, self._rebalance_throttle, self._errors)
-        self._rebuild = BulkRebuild(data, clocks, self._repair_throttle, self._repair, self._sweeps.ledger)
+        self._rebalancer = Rebalancer(cluster, data, writer, clocks, self._rebalance_throttle, self._errors)
+        self._rebuild = BulkRebuild(data, writer, clocks, self._repair_throttle, self._repair, self._sweeps.ledger)
         self._unchecked = self._rebuild.suspects
         self._unchecked.extend(repairer.damaged)  # from before this start; each is checked again at once
         self._scrubber = Scrubber(partial(self._scrub_targets, data), data.cursor, clocks, self._scrub_settings)

@@ -5,19 +5,17 @@ is soon right, and one repairs. A group is complete in the current epoch when ev
 rebuilt is on its home device, and was verified there if the epoch moved it. See docs/internals/cluster.md.
 """
 
+import math
 from collections import Counter, OrderedDict
-from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property, partial
 from typing import Final, NamedTuple
 
 from app.core import limits
-from app.core.cluster.commands import GroupsMoved
-from app.core.errors import StoreError, Unavailable
+from app.core.errors import StoreError
 from app.core.model import BlobId
 from app.core.placement.cluster_map import (
-    REBALANCE,
-    Placement,
     Profile,
     RedundancyCounts,
     fragment_id,
@@ -45,7 +43,6 @@ from app.services.healing.redundancy import (
     LOST,
     REDUCED,
     BlobBatch,
-    ClusterDeps,
     ClusterView,
     DataDeps,
     FragmentLocations,
@@ -108,6 +105,12 @@ class GroupCounts:
         return sum(count for (_, level), count in self.blobs.items() if level != FULL)
 
     @property
+    def disks_survived(self) -> float:
+        """By the weakest blob that is not full."""
+        margin = smallest(self.margins.values())
+        return margin.disks if margin else math.inf
+
+    @property
     def has_critical(self) -> bool:
         """Whether a blob has no fragment to spare."""
         return any(count > 0 for (_, level), count in self.blobs.items() if level == CRITICAL)
@@ -132,7 +135,8 @@ class GroupState:
     `lacks_fragments`: some are on no device, as opposed to misplaced. `is_verified`: see moved_fragments.py.
     `moves_ms`: when a node last reported progress in moving many fragments. `is_urgent`: it has critical blobs, and no
     repair was tried since they were counted; blobs that cannot be repaired must not hold up other groups.
-    `doubts`: about blobs with too few fragments."""
+    `disks_survived`: of its weakest blob, under the same proviso. `doubts`: about blobs with too few fragments.
+    `awaited`: the homes without room, if only they keep it from being repaired; `awaited_ms`: since when."""
 
     since_ms: int
     epoch: int
@@ -146,6 +150,9 @@ class GroupState:
     is_verified: bool = False
     moves_ms: int = 0
     is_urgent: bool = False
+    disks_survived: float = math.inf
+    awaited: frozenset[int] = frozenset()
+    awaited_ms: int = 0
     doubts: Doubts = field(default_factory=Doubts)
     prefetched: _Prefetched | None = None
 
@@ -230,7 +237,7 @@ class RedundancyReport:
         state = self.groups.get(key) if key is not None else None
         if state is not None:
             state.has_work, state.due_ms = True, at_ms + limits.HEAL_RETRY_SECONDS * 1000
-            state.lacks_fragments = True
+            state.lacks_fragments, state.awaited = True, frozenset()
 
     @property
     def not_full(self) -> int:
@@ -295,10 +302,11 @@ ProfileAndBlob = tuple[Profile, FragmentLocations]
 class WalkResult:
     """The result of a walk so far. `has_work`: a later walk may repair more. `is_complete`: nothing found so far
     keeps the group from being complete. `has_young`: a blob is to be counted again soon. `has_loss`: an
-    unreadable blob may be needed."""
+    unreadable blob may be needed. `awaited`: homes that have no room; they do not count as `has_work`."""
 
     counts: GroupCounts = field(default_factory=GroupCounts)
     doubts: Doubts = field(default_factory=Doubts)
+    awaited: set[int] = field(default_factory=set)
     has_loss: bool = False
     has_young: bool = False
     lacks_fragments: bool = False
@@ -408,6 +416,7 @@ class GroupSweeper:
         """Set up the sweeper. `incomplete` gets the blobs that `check_blob` could not complete."""
         self._data = data
         self._repairer = repairer
+        self.has_room = repairer.has_room
         self._incomplete = incomplete
         self._pause = clocks.pause
         self._monotonic_ms = clocks.monotonic_ms
@@ -445,9 +454,14 @@ class GroupSweeper:
         state = walk.state
         if found.counts.not_full:
             found.counts.absent = (state.counts.holders | state.counts.absent) - walk.view.up
+        awaited = frozenset(found.awaited if walk.repairs and not found.has_work else ())
+        state.awaited, state.awaited_ms = awaited, state.awaited_ms if state.awaited else walk.at_ms
+        found.has_work |= bool(found.awaited)
         state.counts, state.has_work, state.is_complete = found.counts, found.has_work, found.is_complete
         state.signature, state.lacks_fragments = group_signature(walk.view, walk.key), found.lacks_fragments
-        state.is_urgent = not walk.repairs and found.counts.has_critical
+        is_untried = not walk.repairs or bool(awaited)
+        state.is_urgent = is_untried and found.counts.has_critical
+        state.disks_survived = found.counts.disks_survived if is_untried else math.inf
         state.recount_ms = walk.at_ms + limits.HEAL_WRITE_IN_PROGRESS_SECONDS * 1000 if found.has_young else 0
         state.doubts, state.prefetched = found.doubts, None  # digests from before a repair are outdated
         if found.doubts.is_unconfirmed:
@@ -521,7 +535,7 @@ class GroupSweeper:
                 self._incomplete.forget(blob_id)
             else:
                 self._incomplete.keep(blob)
-            return not found.has_work
+            return not (found.has_work or found.awaited)
         if not batch.silent:
             if not is_home_away:  # otherwise the blob may still exist there
                 self._repairer.forget_damage(fragment_id(blob_id, 0))
@@ -617,7 +631,7 @@ class GroupSweeper:
         """Restore small fragments in batches; returns the blobs that are full now, and the others."""
         jobs = []
         for profile, alike in _alike(walk, short):
-            places = _places_to_restore(walk, batch, profile, alike[0]).in_order
+            places = _places_to_restore(walk, batch, (profile, alike[0]), self.has_room).in_order
             if places and (plan := plan_restore(walk.view, profile, alike[0], places)):
                 jobs += [partial(self._restore_batch, walk, plan, blobs, answered) for blobs in in_batches(alike)]
         run_concurrently(jobs)
@@ -694,7 +708,7 @@ class GroupSweeper:
         """Repair an incomplete blob as far as possible, and count it by its level afterwards."""
         profile, blob = pair
         before = walk.view.level(profile, walk.homes, blob, all_responded=answered)
-        places = _places_to_restore(walk, batch, profile, blob) if walk.repairs else RestorePlaces([], [])
+        places = _places_to_restore(walk, batch, pair, self.has_room) if walk.repairs else RestorePlaces([], [])
         if places.in_order:
             done = self._repairer.restore_missing(walk.view, profile, blob, places)
             self._remember(walk, blob, done)
@@ -741,7 +755,10 @@ class GroupSweeper:
         if left:
             found.is_complete = False
             found.lacks_fragments |= blob.distinct_fragments < profile.width
-            found.has_work = found.has_work or any(number in walk.view.up for _, number in left)
+            homes = walk.view.up.intersection(number for _, number in left)
+            with_room = set(filter(self.has_room, homes))
+            found.has_work |= bool(with_room)
+            found.awaited |= homes - with_room
 
     def _verify_moved(self, walk: GroupWalk, pair: ProfileAndBlob, found: WalkResult) -> None:
         """Verify the blob's fragments on home devices that the epoch changed, once each; a group is complete only after
@@ -810,12 +827,15 @@ def _places_held(profile: Profile, homes: Sequence[int], blob: FragmentLocations
     return [place for place in fragment_homes(profile, homes) if blob.is_on_device(*place)]
 
 
-def _places_to_restore(walk: GroupWalk, batch: BlobBatch, profile: Profile, blob: FragmentLocations) -> RestorePlaces:
+def _places_to_restore(
+    walk: GroupWalk, batch: BlobBatch, pair: ProfileAndBlob, has_room: Callable[[int], bool]
+) -> RestorePlaces:
     """The missing fragments that can be restored now: their home device is up, and a device has them, or enough others
     exist to rebuild them.
 
     Fragments on former home devices and handoff devices are moved by their own nodes; a transition gives them time to
     do so."""
+    profile, blob = pair
     view, rule = walk.view, MoveRule(walk.view.placement, profile, walk.homes)
     rebuilt, misplaced = [], []
     for index, number in fragment_homes(profile, walk.homes):
@@ -827,157 +847,7 @@ def _places_to_restore(walk: GroupWalk, batch: BlobBatch, profile: Profile, blob
             rebuilt.append(index)
     alone, together = list[int](), list[int]()
     if misplaced:
-        where = blob.where | {index: {rule.home(index)} for index in rebuilt if rule.home(index) in view.with_room}
-        alone, together = rule.copied_by_repair(
-            where, misplaced, view.with_room, is_exhaustive=not walk.has_devices_down()
-        )
+        with_room = set(filter(has_room, view.with_room.intersection(walk.homes)))
+        where = blob.where | {index: {rule.home(index)} for index in rebuilt if rule.home(index) in with_room}
+        alone, together = rule.copied_by_repair(where, misplaced, with_room, is_exhaustive=not walk.has_devices_down())
     return RestorePlaces(*([(index, rule.home(index)) for index in each] for each in (rebuilt + alone, together)))
-
-
-@dataclass(slots=True)
-class _RunningWalk:
-    """A walk in progress. It is dropped when the group's signature changes, or when another node leads the group."""
-
-    key: GroupKey
-    signature: GroupSignature
-    steps: Iterator[None]
-
-
-class SweepQueue:
-    """Chooses the groups that this node sweeps next. `compare` and `repair` may run at once, each in one greenlet, on
-    different groups or on the same one."""
-
-    def __init__(self, cluster: ClusterDeps, clocks: TimeDeps, sweeper: GroupSweeper) -> None:
-        self._cluster = cluster
-        self._clocks = clocks
-        self._sweeper = sweeper
-        self._comparing: _RunningWalk | None = None
-        self._repairing: _RunningWalk | None = None
-        self._led_by: tuple[Placement, frozenset[int], frozenset[int]] | None = None
-        self._moves: dict[str, int] = {}
-        self._changed: list[GroupKey] = []  # the last one is compared next
-        self.ledger = RedundancyReport()
-
-    def compare(self) -> bool:
-        """Compare one page of blobs; False when no group is due."""
-        return self._step(self._next_to_compare, repairs=False)
-
-    def _next_to_compare(self, view: ClusterView, ledger: RedundancyReport, at_ms: int) -> GroupKey | None:
-        """First the groups whose signature changed, then the one that has been due longest. After a start, all have
-        changed, so they are listed once instead of searched for each."""
-        while self._changed:
-            key = self._changed.pop()
-            if key in ledger.groups and not ledger.is_current(view, key):
-                return key
-        due = _due_for_comparison(view, ledger, at_ms)
-        ordered = sorted(due, key=lambda key: (due[key].due_ms, key), reverse=True)
-        self._changed = [key for key in ordered if not ledger.is_current(view, key)]
-        return next(reversed(self._changed or ordered), None)
-
-    def repair(self, reserved: Container[GroupKey]) -> bool:
-        """Repair one page of blobs, not in the `reserved` groups; False when no group is due."""
-        if self._repairing is not None and self._repairing.key in reserved:
-            self._repairing = None
-        self._note_moves()
-        return self._step(partial(next_to_repair, reserved=reserved), repairs=True)
-
-    def _note_moves(self) -> None:
-        """Nodes move fragments in disk order. While they make progress, a sweep would only add seeks."""
-        moves = {
-            node_id: work.done
-            for node_id, health in self._cluster.health().items()
-            for work in (health.report.work if health.report is not None else ())
-            if work.kind == REBALANCE and work.waiting >= limits.BULK_FRAGMENTS_MIN
-        }
-        if any(done > self._moves.get(node_id, done) for node_id, done in moves.items()):
-            for state in self.ledger.groups.values():
-                state.moves_ms = self._clocks.monotonic_ms()
-        self._moves = moves
-
-    def report_complete_groups(self) -> None:
-        """Report groups that completed the current epoch to the managers. Those not accepted now are reported again
-        by the next call."""
-        view = self._cluster.view()
-        if view.placement.previous is None:
-            return
-        complete: dict[int, list[int]] = {}
-        for key, state in self.ledger.groups.items():
-            if state.is_complete and view.is_pending(key) and state.signature == group_signature(view, key):
-                complete.setdefault(key[0], []).append(key[1])
-        for width, groups in complete.items():
-            first = tuple(sorted(groups)[: limits.HEAL_MOVED_MAX])
-            command_id = self._clocks.sources.new_id().hex()
-            try:
-                self._cluster.submit(GroupsMoved(command_id, view.placement.current.epoch, width, first))
-            except Unavailable:
-                return
-
-    def update_led_groups(self, view: ClusterView, at_ms: int) -> None:
-        """Determine the groups that this node leads, when the placement, the devices that are up, or its own
-        changed."""
-        inputs = view.placement, view.up, view.own
-        if self._led_by is None or self._led_by[0] is not inputs[0] or self._led_by[1:] != inputs[1:]:
-            self.ledger.set_led_groups(view, view.groups_led(), at_ms)
-            self._led_by = inputs
-
-    def _step(self, choose: Callable[[ClusterView, RedundancyReport, int], GroupKey | None], *, repairs: bool) -> bool:
-        """Handle one page, of the running walk or of the next group's. False when no group is due."""
-        view, at_ms = self._cluster.view(), self._clocks.monotonic_ms()
-        self.update_led_groups(view, at_ms)
-        if not repairs and view.is_cluster_empty():
-            self.ledger.mark_empty_compared(view, at_ms)
-        walk = self._repairing if repairs else self._comparing
-        if walk is None or walk.key not in self.ledger.groups or group_signature(view, walk.key) != walk.signature:
-            key = choose(view, self.ledger, at_ms)
-            if key is None:
-                walk = None
-            else:
-                state = self.ledger.groups[key]
-                if not repairs and not state.has_digests(view, key, at_ms):
-                    self._sweeper.prefetch(view, _due_for_comparison(view, self.ledger, at_ms))
-                date_ms = self._clocks.sources.now_ms()
-                steps = self._sweeper.walk(GroupWalk(view, key, (date_ms, at_ms), state, repairs))
-                walk = _RunningWalk(key, group_signature(view, key), steps)
-        if walk is not None and next(walk.steps, _END) is _END:
-            walk, has_more = None, True
-        else:
-            has_more = walk is not None
-        if repairs:
-            self._repairing = walk
-        else:
-            self._comparing = walk
-        return has_more
-
-
-_END = object()
-
-
-def _due_for_comparison(view: ClusterView, ledger: RedundancyReport, at_ms: int) -> dict[GroupKey, GroupState]:
-    return {
-        key: state
-        for key, state in ledger.groups.items()
-        if not ledger.is_current(view, key)
-        or (not state.has_work and state.due_ms <= at_ms)
-        or 0 < state.recount_ms <= at_ms
-        or (state.doubts.awaited and not state.doubts.awaited <= view.behind)
-    }
-
-
-def next_to_repair(
-    view: ClusterView, ledger: RedundancyReport, at_ms: int, reserved: Container[GroupKey]
-) -> GroupKey | None:
-    """The group to repair next: first those with blobs that have no fragment to spare, then those that have to complete
-    a new epoch, then the one that has waited longest."""
-    best: tuple[tuple[bool, bool, int], GroupKey] | None = None
-    for key, state in ledger.groups.items():
-        if state.due_ms > at_ms:
-            continue
-        pending = view.is_pending(key) and not state.is_complete
-        if not (state.has_work or pending) or not ledger.is_current(view, key):
-            continue
-        is_being_moved = state.moves_ms and at_ms < state.moves_ms + limits.HEAL_RETRY_SECONDS * 1000
-        if key in reserved or (is_being_moved and not state.lacks_fragments):
-            continue
-        rank = (not state.is_urgent, not pending, state.due_ms), key
-        best = rank if best is None or rank < best else best
-    return None if best is None else best[1]

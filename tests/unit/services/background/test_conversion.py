@@ -27,6 +27,7 @@ from app.core.placement.group_assignment import with_missing_maps, with_profile
 from app.operations.node.credentials import command_submitter
 from app.ports.storage import ChunkStoreStats
 from app.runtime.tasks import Throttle
+from app.services.background import conversion
 from app.services.background.conversion import EMPTY_SECONDS, ConversionDeps, ProfileConverter, ProfileRetirer
 from app.services.background.first_profiles import FirstProfileRetirer
 from app.services.background.pauses import add_pause
@@ -221,6 +222,18 @@ def test_conversion_waits_for_collection_before_it_fills_a_device(rig, free, sho
     assert "device 1 is nearly full" in next(conversion_conditions(rig.env.placement)).message
     rig.collect()
     assert rig.run() == Conversion("STANDARD", 1, True, 3, 3 * LENGTH)
+
+
+def test_conversion_that_needs_more_space_stops_at_the_reserve_for_uploads(rig, monkeypatch):
+    monkeypatch.setattr(conversion, "reserve_bytes", lambda size: size * 3 // 100)
+    monkeypatch.setattr(conversion, "_SPACE_CHECK_BYTES", 10)
+    rig.deps.commands.submit(partial(PutProfile, profile=replicated_profile(0, "STANDARD", 5)))
+    rig.deps.commands.submit(partial(PutConversion, conversion=Conversion("STANDARD", 2)))
+    rig.counts, rig.free = RedundancyCounts(full=3), 39
+    assert rig.run().converted_bytes == 0
+    assert "device 1 is reserved for uploads" in next(conversion_conditions(rig.env.placement)).message
+    rig.free = 300
+    assert rig.run() == Conversion("STANDARD", 2, True, 3, 3 * LENGTH)
 
 
 def test_write_quorum_does_not_replace_a_complete_chunk(rig):

@@ -631,7 +631,9 @@ def test_empty_cluster_is_fully_redundant_without_scan(fragments):
 
 def report_start(world, number, start_id):
     node_id = world.truth.devices[number].node_id
-    report = NodeReport(node_id, "file", 0, devices=(DeviceReport(number, "up", 1, 1, 1, start_id=start_id),))
+    report = NodeReport(
+        node_id, "file", 0, devices=(DeviceReport(number, "up", 1 << 40, 1 << 40, 1, start_id=start_id),)
+    )
     for member in world.members.values():
         member.health = {**member.health, node_id: replace(member.health[node_id], report=report)}
 

@@ -16,7 +16,7 @@ from app.core.placement.cluster_map import blob_id_for, erasure_coded_profile, f
 from app.core.placement.margins import margin_of
 from app.ports.storage import BlobName
 from app.services.context import ClockAndIds
-from app.services.healing import sweep
+from app.services.healing import sweep, sweep_queue
 from app.services.healing.redundancy import ClusterDeps, DataDeps, TimeDeps
 from app.services.healing.scheduler import HealingDefaults, HealingScheduler
 from roles.storage.node_devices import run_without_pause
@@ -104,7 +104,7 @@ def test_small_fragments_take_a_few_calls_for_each_batch(profile, blobs):
     node.write(1 + number * 7 % 500 for number in range(blobs))
     node.rebuild()
     calls = node.calls()
-    assert calls.keys() == {"digests", "page", "read_small", "put_many", "verify_small"}
+    assert calls.keys() == {"digests", "page", "read_small", "stats", "put_many", "verify_small"}
     assert calls.pop("digests") == 8
     assert calls.total() < blobs / 10
     node.assert_rebuilt()
@@ -121,7 +121,8 @@ def test_blobs_that_lack_the_same_fragment_are_judged_together_and_all_counted(m
     assert len(margins) == 4  # for each of the two kinds, and two to decide whether the reduced ones need a search
 
 
-def test_batches_are_bounded_in_bytes_and_leave_large_fragments_out():
+def test_batches_are_bounded_in_bytes_and_leave_large_fragments_out(monkeypatch):
+    monkeypatch.setattr(limits, "UPLOAD_RESERVE_PERCENT", 20)  # on a small device, it bounds each request too
     node = Node()
     node.write([2 * limits.SMALL_RANGE_BYTES_MAX] * 20 + [2 * limits.SMALL_RANGE_BYTES_MAX + 2, 10])
     node.rebuild()
@@ -258,8 +259,8 @@ def test_first_comparison_searches_the_groups_once(monkeypatch):
     node, searches = Node(COPIES), []
     node.write([100])
     node.placement = placement_of(COPIES, 5, groups=64)
-    search = sweep._due_for_comparison
-    monkeypatch.setattr(sweep, "_due_for_comparison", lambda *given: searches.append(1) or search(*given))
+    search = sweep_queue._due_for_comparison
+    monkeypatch.setattr(sweep_queue, "_due_for_comparison", lambda *given: searches.append(1) or search(*given))
     while node.healing.compare_turn():
         pass
     assert node.healing.ledger()["1"].unswept == 0
