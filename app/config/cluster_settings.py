@@ -177,8 +177,7 @@ class ClusterSettings(ListenerSettings):
         900,
         "seconds",
         "Time after which an unreachable file host, or an unavailable disk of a server, is marked out and its data is "
-        "rebuilt on the others. One of three hosts is usually not marked out, and a disk only if its rebuild helps and "
-        "fits. 0 disables this.",
+        "rebuilt on the others, provided that this helps and leaves room for uploads. 0 disables this.",
         old="out_after_s",
     )
     raft_election_ms: int = setting(

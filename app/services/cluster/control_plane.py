@@ -4,6 +4,7 @@ Calls may come from any thread. Those that need a majority block for at most CON
 docs/internals/cluster.md.
 """
 
+import math
 import threading
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import astuple, dataclass, replace
@@ -51,8 +52,8 @@ from app.core.placement.machine_check import MachineCheck
 from app.ports.cluster import CommittedState, ManagerNode, ManagerRegistry, QuorumStatus, ReplicatedLog
 from app.ports.storage import DEVICE_DOWN
 from app.services.cluster.changes import change_effects
-from app.services.cluster.last_copies import risk_of_loss
-from app.services.cluster.long_outages import stays_in_layout
+from app.services.cluster.last_copies import risk_of_loss, working_devices
+from app.services.cluster.rebuilds import RECONSIDER_SECONDS, Rebuild
 
 
 @dataclass(frozen=True, slots=True)
@@ -285,6 +286,10 @@ class HeartbeatRegistry:
         condition = codes.DUPLICATE_HOST(message, subject=health.node_id)
         return replace(health, report=replace(report, conditions=(*report.conditions, condition)))
 
+    def now_s(self) -> float:
+        """The monotonic clock."""
+        return self._monotonic()
+
     def silent_s(self, node_id: str) -> float:
         """Seconds since the node's last heartbeat; without one, since the start or the last `clear`. Those of a
         machine without a working disk do not count, so that its data is rebuilt like that of one that is down."""
@@ -382,7 +387,8 @@ def is_recovery_evident(state: ClusterState, health: Iterable[NodeHealth]) -> bo
 
 
 class SilentNodeMonitor:
-    """Takes the devices of a file host out when it has been silent for long, and in again when it is back.
+    """Takes the devices of a file host out when it has been silent for long, if a rebuild helps and fits (rebuilds.py),
+    and in again when it is back.
 
     Every manager calls `step` about every second, from one thread."""
 
@@ -402,6 +408,7 @@ class SilentNodeMonitor:
         self._out_after_s = out_after_s
         self._led = False
         self._kept: set[str] = set()  # the overdue hosts that have been logged as staying in the layout
+        self._due_s = -math.inf  # when to consider them again
 
     def step(self, leads: bool) -> list[str]:
         """Returns a line for each change. `leads`: whether this manager is the leader now."""
@@ -417,20 +424,20 @@ class SilentNodeMonitor:
         self._kept &= overdue
         for node_id in placement.nodes:
             own = [device for device in placement.devices.values() if device.node_id == node_id]
-            inside = [one for one in own if one.state == IN]
             leaving = [one for one in own if one.state == DRAINING]
             outside = [one for one in own if one.state == OUT and one.silent and self._is_reported(one)]
             if leaving and node_id in overdue:
                 # A device that was being drained does not come back in, unless it may have the only copy of some data.
                 self._set(leaving, OUT, silent=self._may_be_needed(placement, leaving))
-            if inside and node_id in overdue:
-                lines += self._mark_out(node_id, inside, overdue)
-            elif (
+            if (
                 outside
                 and self._heartbeats.has_heartbeat_within(node_id, HEARTBEAT_SECONDS_MAX)
                 and self._set(outside, IN)
             ):
                 lines.append(f"{node_id} is reachable again: its devices are marked in")
+        inside = [one for one in placement.devices.values() if one.state == IN and one.node_id in overdue]
+        if any(one.node_id not in self._kept for one in inside) or (inside and self._heartbeats.now_s() >= self._due_s):
+            lines += self._mark_out(inside)
         return lines
 
     def _overdue_hosts(self, placement: Placement) -> set[str]:
@@ -440,18 +447,25 @@ class SilentNodeMonitor:
             return set()
         return {node_id for node_id in placement.nodes if 0 < self._out_after_s <= self._heartbeats.silent_s(node_id)}
 
-    def _mark_out(self, node_id: str, inside: list[Device], overdue: set[str]) -> list[str]:
-        before = self._placement()
-        is_up = any(node.up and node.node_id == node_id for node in self._heartbeats.health())
-        symptom = "has had no working disk" if is_up else "has sent no heartbeat"
-        cause = f"{node_id} {symptom} for {self._heartbeats.silent_s(node_id):.0f} s"
-        if stays_in_layout(before, node_id, overdue, self._heartbeats.health()):
-            is_logged = node_id in self._kept
-            self._kept.add(node_id)
-            return [] if is_logged else [f"{cause}: its devices stay in, because no other host can take their copies"]
+    def _mark_out(self, inside: list[Device]) -> list[str]:
+        """All hosts at once: the rebuild of one may gain nothing while another is down."""
+        before, hosts = self._placement(), sorted({device.node_id for device in inside})
+        health = {one.node_id: one for one in self._heartbeats.health()}
+        down = before.devices.keys() - working_devices(health)
+        rebuild = Rebuild(before, {device.number for device in inside}, down, is_cluster=True)
+        if refusal := rebuild.refusal(health, {}):
+            new = [host for host in hosts if host not in self._kept]
+            self._kept, self._due_s = set(hosts), self._heartbeats.now_s() + RECONSIDER_SECONDS
+            return [f"{self._cause(host)}: its devices stay in, because {refusal.reason}" for host in new]
         if not self._set(inside, OUT, silent=True):
             return []
-        return ["; ".join([f"{cause}: its devices are marked out", *change_effects(before, self._placement())])]
+        effects = change_effects(before, self._placement())
+        return ["; ".join([f"{self._cause(host)}: its devices are marked out", *effects]) for host in hosts]
+
+    def _cause(self, node_id: str) -> str:
+        is_up = any(node.up and node.node_id == node_id for node in self._heartbeats.health())
+        symptom = "has had no working disk" if is_up else "has sent no heartbeat"
+        return f"{node_id} {symptom} for {self._heartbeats.silent_s(node_id):.0f} s"
 
     def _is_reported(self, device: Device) -> bool:
         """A host may return with other disks."""

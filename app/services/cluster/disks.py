@@ -40,7 +40,7 @@ from app.ports.storage import DEVICE_UP, DiskDirectories, PreparedDisk
 from app.services.cluster.conditions import disk_down
 from app.services.cluster.last_copies import Health, require_other_copies
 from app.services.cluster.moves import require_space
-from app.services.cluster.rebuilds import why_not_rebuilt
+from app.services.cluster.rebuilds import RECONSIDER_SECONDS, Rebuild
 from app.services.context import CommandSubmitter
 
 UNDRAINABLE: Final = (
@@ -49,7 +49,6 @@ UNDRAINABLE: Final = (
 )
 _ADDRESS: Final = "local"  # a node needs one; it accepts no connections
 _ZONE: Final = "default"
-_RECONSIDER_SECONDS: Final = 30  # whether a rebuild helps and fits; to compute its layout takes about 0.1 s
 
 ReadCopies = Callable[[], MetadataCopies]
 
@@ -111,7 +110,7 @@ class DiskChanges:
         )
         if waiting:
             staying = [one for one in _in_use(placement) if replaced is None or one.number != replaced.number]
-            self._follow_number(placement, len(staying) + len(waiting))
+            self._follow_number(placement, [*staying, *(placement.devices[number] for number in waiting)])
         if replaced is not None:
             self._commands.submit(lambda command_id: ReplaceDevices(command_id, waiting, (), (replaced.number,)))
         elif waiting:
@@ -219,7 +218,7 @@ class DiskChanges:
             require_space(self._commands.cluster.state(), self._health(), drain, self._disks.known())
         if device.state == IN:
             placement = self._placement()
-            self._follow_number(placement, len(_in_use(placement)) - 1)
+            self._follow_number(placement, [one for one in _in_use(placement) if one != device])
         state = OUT if lost else DRAINING
         if device.state != state or device.silent:
             self._commands.submit(lambda command_id: SetDeviceState(command_id, (device.number,), state))
@@ -266,7 +265,7 @@ class DiskChanges:
                 "id within seconds; a new disk must be empty",
             )
 
-    def _follow_number(self, placement: Placement, disks: int) -> None:
+    def _follow_number(self, placement: Placement, disks: Sequence[Device]) -> None:
         if wanted := profile_after_change(placement, disks, self._compression):
             self._commands.submit(lambda command_id: PutProfile(command_id, wanted))
 
@@ -341,17 +340,19 @@ class DiskWatch:
                 overdue[number] = f"disk {path} has been down for {now - since:.0f} s"
         self._kept &= overdue.keys()
         if overdue and (overdue.keys() - self._kept or now >= self._due_s):
-            self._due_s = now + _RECONSIDER_SECONDS
+            self._due_s = now + RECONSIDER_SECONDS
             lines += self._mark_out(overdue)
         return lines
 
     def _mark_out(self, overdue: Mapping[int, str]) -> list[str]:
         """All at once: the rebuild of one may gain nothing while another is down. `overdue`: the cause for each."""
-        state, down = self._commands.cluster.state(), set(self._down_since)
-        if reason := why_not_rebuilt(state, self._health(), overdue.keys(), down, self._disks.known()):
+        placement = self._commands.cluster.state().placement
+        rebuild = Rebuild(placement, overdue.keys(), self._down_since.keys(), is_cluster=False)
+        if refusal := rebuild.refusal(self._health(), self._disks.known()):
             new, self._kept = overdue.keys() - self._kept, set(overdue)
             return [
-                f"{overdue[number]}: its data is not rebuilt, because {reason}. Replace it" for number in sorted(new)
+                f"{overdue[number]}: its data is not rebuilt, because {refusal.reason}. Replace it"
+                for number in sorted(new)
             ]
         if not self._set_state(overdue, OUT):
             return []

@@ -3,9 +3,10 @@
 The default profile follows the number of hosts, and an object keeps its profile. If one of three hosts is marked out,
 new objects therefore have two copies, even after it returns. Only a conversion, which reads the whole database, can
 correct that. If the host stays in the layout, they are written to two of their three homes, and repair adds the third.
+rebuilds.py decides that; this module reports the objects of the outages in which it was marked out anyway.
 """
 
-from collections.abc import Collection, Iterator, Set
+from collections.abc import Collection, Iterator
 from dataclasses import replace
 from typing import NamedTuple
 
@@ -13,32 +14,13 @@ from app.core.cluster import ClusterState
 from app.core.health import codes
 from app.core.health.conditions import Condition
 from app.core.placement.cluster_map import (
-    IN,
-    OUT,
     STANDARD,
     NodeHealth,
-    Placement,
     Profile,
     RedundancyCounts,
 )
-from app.core.placement.group_assignment import default_profile
 from app.services.cluster.last_copies import Health
 from app.services.cluster.moves import conversion_command
-
-
-def stays_in_layout(placement: Placement, node_id: str, overdue: Set[str], health: Collection[NodeHealth]) -> bool:
-    """Whether marking a host out would lower the default profile, and gain nothing. `overdue`: all hosts that have
-    been unreachable for too long."""
-    standard = placement.profile_for(STANDARD)
-    lowered = default_profile(_marked_out(placement, node_id))
-    if not (placement.automatic and standard and lowered and lowered.parity < standard.parity):
-        return False
-    remaining = {device.node_id for device in placement.devices.values() if device.state == IN} - overdue
-    if len(remaining) < standard.quorum:  # uploads would fail, or depend on one host
-        return False
-    if placement.previous is not None:  # a transition cannot end while a host is down
-        return False
-    return not any(_needs_rebuild(one) and not is_empty(one, health) for one in placement.profiles_in_use())
 
 
 def is_empty(profile: Profile, health: Collection[NodeHealth]) -> bool:
@@ -46,17 +28,6 @@ def is_empty(profile: Profile, health: Collection[NodeHealth]) -> bool:
     reports = [node.report for node in health if node.up and node.report and node.report.devices]
     ledgers = [report.ledger.get(str(profile.number)) for report in reports]
     return bool(ledgers) and all(one and replace(one, verified_ms=0) == RedundancyCounts() for one in ledgers)
-
-
-def _marked_out(placement: Placement, node_id: str) -> Placement:
-    inside = (device for device in placement.devices.values() if device.node_id == node_id and device.state == IN)
-    changed = {device.number: replace(device, state=OUT, silent=True) for device in inside}
-    return replace(placement, devices={**placement.devices, **changed})
-
-
-def _needs_rebuild(profile: Profile) -> bool:
-    """Whether the loss of one of three hosts can leave a chunk with nothing to spare, which a rebuild corrects."""
-    return profile.erasure or profile.width == 2
 
 
 class WeakObjects(NamedTuple):

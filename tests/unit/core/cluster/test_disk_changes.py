@@ -52,7 +52,7 @@ class Bay:
         return self.at
 
     def prepare(self, path: str, cluster_id: str) -> PreparedDisk:
-        return PreparedDisk(self.mounted.setdefault(path, os.urandom(16).hex()), SIZE)
+        return PreparedDisk(self.mounted.setdefault(path, os.urandom(16).hex()), self.size(path))
 
     def check_new(self, paths: Sequence[str]) -> None:
         if self.unmounted.intersection(paths):
@@ -62,7 +62,8 @@ class Bay:
         return self.mounted.get(path, "")
 
     def size(self, path: str) -> int:
-        return SIZE
+        """A path can end with the size, as in /disks/a@3."""
+        return int(SIZE * float(path.partition("@")[2] or 1))
 
     def use(self, disks: Mapping[str, str]) -> None:
         self.at |= disks
@@ -164,6 +165,39 @@ def test_a_new_disk_changes_the_default_but_not_an_operator_s_choice(machine_wit
     machine.settle()
     machine.changes.add(["/disks/newer"])
     assert machine.redundancy() == "3 copies"
+
+
+@pytest.mark.parametrize(
+    ("sizes", "profiles"),
+    [
+        ((1, 1, 2, 4, 4, 4, 4, 4), ["2+2", "2+2", "2+2", "3+2", "4+2"]),
+        ((1, 3, 3, 3, 3, 3), ["2+2", "2+2", "3+2"]),
+        ((3, 3, 3, 3, 1), ["2+2", "2+2"]),
+        ((1, 1, 1, 1, 0.99, 1, 1, 1, 0.98), ["2+2", "3+2", "4+2", "5+2", "6+2", "6+3"]),
+    ],
+)
+def test_added_disk_widens_the_default_only_if_more_data_fits(machine_with, sizes, profiles):
+    machine, paths = machine_with(0), [f"/disks/{number}@{size}" for number, size in enumerate(sizes)]
+    found = []
+    for added in (paths[:4], *([path] for path in paths[4:])):
+        machine.changes.add(added)
+        machine.settle()
+        found.append(machine.redundancy())
+    assert found == profiles
+
+
+@pytest.mark.parametrize(("disks", "size", "kept_as"), [(1, 0.1, "2 copies"), (3, 0.3, "2 copies"), (3, 1, "2+2")])
+def test_added_disk_raises_the_redundancy_unless_that_costs_space(machine_with, disks, size, kept_as):
+    machine = machine_with(disks)
+    machine.changes.add([f"/disks/new@{size}"])
+    assert machine.redundancy() == kept_as
+
+
+def test_narrow_profile_that_an_operator_chose_for_equal_disks_stays(machine_with):
+    machine = machine_with(6)
+    ClusterChanges(machine.commands, None).put_profile("STANDARD", {"data": 2, "parity": 2})
+    machine.changes.add(["/disks/new"])
+    assert machine.redundancy() == "2+2"
 
 
 def test_cancelled_addition_says_that_its_objects_survive_fewer_failures(machine_with):

@@ -79,9 +79,15 @@ def test_second_of_four_hosts_stays_in_the_layout():
     assert (hosts.marked_out(), hosts.standard.text) == ({"a4"}, "3 copies")
 
 
-@pytest.mark.parametrize("zones", ["abc", "aaaaaa"])
-def test_host_is_marked_out_if_new_objects_keep_their_redundancy(zones):
-    hosts = Hosts(zones)
+def test_host_stays_if_its_copies_would_only_be_doubled_on_the_other_disks():
+    hosts = Hosts("abc")
+    (line,) = hosts.outage("a1")
+    assert (hosts.marked_out(), line.endswith("no more failures than they do now")) == (set(), True)
+
+
+@pytest.mark.parametrize(("zones", "devices"), [("abc", 2), ("aaaaaa", 1)])
+def test_host_is_marked_out_if_new_objects_keep_their_redundancy(zones, devices):
+    hosts = Hosts(zones, devices)
     hosts.outage("a1")
     assert (hosts.marked_out(), hosts.standard.text) == ({"a1"}, "3 copies")
 
