@@ -332,18 +332,23 @@ def test_unknown_compression_error_lists_choices(capsys):
     assert re.search(r"--compression: .*'gzip' .*\bzstd\b.*\bnone\b", capsys.readouterr().err)
 
 
+def warnings_of(rig):
+    """The rig's disks are 75 % full, so that none could be rebuilt."""
+    return [one for one in rig.json("status")["warnings"] if "could not rebuild its data" not in one]
+
+
 def test_change_that_reduces_redundancy_of_new_objects_warns(rig):
     rig.register(1, 2, 3, 4, 5, 6)
     assert rig("add", "--waiting").splitlines()[1:] == []
     rig.settle()
-    assert rig.json("status")["warnings"] == []
+    assert warnings_of(rig) == []
     said = "new objects of STANDARD are stored as 3 copies instead of 4+2"
     assert rig("drain", "file-2", "--force").splitlines()[:2] == ["draining: 3, 4", f"note: {said}"]
-    assert rig.json("status")["warnings"] == [f"{said}, with 5 hosts in service"]
+    assert warnings_of(rig) == [f"{said}, with 5 hosts in service"]
     assert f"warning     {said}" in rig("status")
     rig.settle()
     assert rig("add", "file-2").splitlines()[1] == "note: new objects of STANDARD are stored as 4+2 instead of 3 copies"
-    assert rig.json("status")["warnings"] == []
+    assert warnings_of(rig) == []
 
 
 def test_profile_too_wide_for_remaining_hosts_causes_warning(rig):
@@ -351,17 +356,17 @@ def test_profile_too_wide_for_remaining_hosts_causes_warning(rig):
     rig("add", "--waiting")
     rig("profile", "STANDARD", "2+1")
     rig.settle()
-    assert rig.json("status")["warnings"] == []
+    assert warnings_of(rig) == []
     reported = rig("drain", "file-3", "--force").splitlines()[1]
     assert reported == "note: new objects of STANDARD survive the loss of no host instead of 1"
-    (warning,) = rig.json("status")["warnings"]
+    (warning,) = warnings_of(rig)
     assert warning == "STANDARD (2+1) does not survive the loss of one host: with 2 hosts it needs another profile"
     rig.settle()
     rig("profile", "STANDARD", "4+1")
     rig("remove", "file-2", "--lost")
     assert (
         "STANDARD (4+1) cannot accept writes: the write quorum is 5 devices, but only 2 are in service"
-        in rig.json("status")["warnings"]
+        in warnings_of(rig)
     )
 
 
