@@ -449,6 +449,7 @@ groups:
           or zapfs_condition{code=~"zone_tolerance_low|key_destruction_pending|replica_differs|replication_behind"}
           or zapfs_condition{code=~"replication_failed|tier_failing|events_undelivered|migration_stalled|task_stalled"}
           or zapfs_condition{code=~"audit_incomplete|certificate_expiring|certificate_unusable|key_token_expiring|database_lagging"}
+          or zapfs_condition{code=~"rebuild_waits_for_space|no_room_to_rebuild|small_disk"}
           or zapfs_condition{code=~"disk_full|disk_nearly_full|maintenance_paused|takeover_stalled|scrub_late|files_set_aside"})
         for: 1h
         labels: {severity: warning}

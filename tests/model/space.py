@@ -18,10 +18,10 @@ from app.services.cluster.changes import DeviceSelection
 from tests.model import space_count
 from tests.model.healing_changes import PROFILES
 from tests.model.space_operator import restore_health
-from tests.model.space_world import NODES, OUT_AFTER_S, ROLES, SERVER, SpaceWorld
+from tests.model.space_world import NODES, OUT_AFTER_S, ROLES, SERVER, SpaceWorld, small_chunks
 
 FRAGMENTS = 1500  # that all disks of a small installation hold
-DISK_FRAGMENTS_MIN = 16
+DISK_FRAGMENTS_MIN = 40
 EVENTS = 6
 
 
@@ -193,9 +193,8 @@ class History:
     def give_up(self):
         """A disk that has failed, without a replacement."""
         world = self.world
-        for number in sorted(world.dead.intersection(world.inside()))[:1]:
-            if world.is_server and not world.may_lose(world.offline):
-                return
+        if (dead := world.dead.intersection(world.inside())) and (not world.is_server or world.may_lose(world.offline)):
+            number = min(dead)
             path = world.disks.path_of(number) if world.is_server else ""
             self._change(lambda one: one.remove(path, lost=True), lambda one: one.remove(DeviceSelection((number,))))
 
@@ -210,7 +209,7 @@ class History:
 def run(seed, say=lambda *words: None):
     """Raises AssertionError where a promise is broken."""
     bulk_min = 1 if seed % 2 else limits.BULK_FRAGMENTS_MIN  # half of the histories heal in disk order
-    with patch.multiple(limits, BULK_FRAGMENTS_MIN=bulk_min, BULK_PAGE_NAMES=64):
+    with small_chunks(), patch.multiple(limits, BULK_FRAGMENTS_MIN=bulk_min, BULK_PAGE_NAMES=64):
         history = History(seed, say)
         history.run()
     return history.world
@@ -227,9 +226,9 @@ def main():
         try:
             world = run(seed, *[print] * options.verbose)
             counts.update(deletions=world.floors.checked)
-        except AssertionError as error:
+        except Exception as error:  # noqa: BLE001 -- each seed is reported
             failed += 1
-            print(f"seed {seed}: {error}", flush=True)
+            print(f"seed {seed}: {error!r}", flush=True)
     print(f"{options.seeds} seeds, {failed} failed, {dict(counts)}, {monotonic() - begun:.0f} s")
     return int(failed > 0)
 

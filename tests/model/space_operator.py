@@ -1,4 +1,4 @@
-"""An operator who does what the status of a SpaceWorld prints, and nothing else. Objects are never deleted for space."""
+"""An operator who does what the status of a SpaceWorld prints, and nothing else."""
 
 from app.core.errors import CommandRefused
 from app.core.health import codes
@@ -63,7 +63,7 @@ def _remount(world, step):
 
 
 def _size(world, number):
-    return world.devices[number].size // world.fragment_bytes
+    return world.devices[number].size
 
 
 def _largest(world):

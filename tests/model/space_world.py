@@ -1,23 +1,28 @@
 """A server or a cluster whose disks have sizes. The real code places, marks out, repairs and reports.
 
-Each stored byte stands for `scale` bytes, so that a fragment is as large as the largest chunk. New blobs go to the
-groups in turn: a few hundred are then spread as evenly as millions are by chance. See healing_world.py for the rest.
+The largest chunk is declared to be as small as one fragment, so a disk is full if it has no room for that.
+New blobs go to the groups in turn: a few hundred are then spread as evenly as millions are by chance. See
+healing_world.py for the rest.
 """
 
 import math
 from collections import Counter
+from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from itertools import count
 from types import SimpleNamespace
+from unittest.mock import patch
 
+from app.core import limits
 from app.core.cluster.commands import PutProfile, RaiseFormats, RegisterNode
 from app.core.cluster.machines import VOTING, Machine, MachineReport, Roster
 from app.core.cluster.state import FORMATS
 from app.core.errors import StoreError
 from app.core.health import codes
 from app.core.health.verdict import judge
-from app.core.limits import CHUNK_BYTES_MAX, HEAL_WRITE_IN_PROGRESS_SECONDS
+from app.core.limits import HEAL_WRITE_IN_PROGRESS_SECONDS
 from app.core.metadata_copies import CURRENT, MetadataCopies, Standby
+from app.core.placement import shared_disks
 from app.core.placement.cluster_map import (
     GROUP_ID_RANGE,
     IN,
@@ -29,6 +34,7 @@ from app.core.placement.cluster_map import (
 )
 from app.core.placement.local_disks import NODE_ID, profile_for_disks
 from app.ports.storage import DEVICE_DOWN, DEVICE_UP, ChunkStoreStats, DeviceHealth, PreparedDisk
+from app.services.cluster import availability, moves, status_facts
 from app.services.cluster.admin import ClusterStatus
 from app.services.cluster.changes import ClusterChanges
 from app.services.cluster.control_plane import HeartbeatRegistry, SilentNodeMonitor
@@ -43,29 +49,35 @@ from tests.model.space_count import DeletionCheck
 
 SERVER, NODES, ROLES = "server", "zapfs node", "separate roles"
 OUT_AFTER_S = 900
+FRAGMENT_BYTES = 840  # a multiple of every number of data fragments
 ADDRESS = "127.0.0.1:1"
 OF_THE_DATABASE = (codes.DATABASE_UNKNOWN.code, codes.SINGLE_POINT_OF_FAILURE.code)  # the model has no gateways
 TURNS = ("repair_queue", "compare", "repair", "rebalance")
 
 
+@contextmanager
+def small_chunks():
+    """A SpaceWorld is used within this context."""
+    with ExitStack() as stack:
+        for module in (limits, availability, moves, shared_disks, status_facts):
+            stack.enter_context(patch.object(module, "CHUNK_BYTES_MAX", FRAGMENT_BYTES))
+        yield
+
+
 class SizedDevice(WorldDevice):
-    """`size`: in stored bytes."""
+    """`size`: in fragments."""
 
     def __init__(self, world, number, size):
         super().__init__(number, world.before, lambda: world.now_s)
-        self.size, self._scale, self.received = size, world.scale, 0
+        self.size, self.bytes_total, self.received = size, size * FRAGMENT_BYTES, 0
 
     def put(self, name, data):
         super().put(name, data)
         self.received += 1
 
     @property
-    def bytes_total(self):
-        return self.size * self._scale
-
-    @property
     def bytes_free(self):
-        return max(0, self.size - sum(len(held[1]) for held in self.held_by_id.values())) * self._scale
+        return max(0, self.bytes_total - sum(len(held[1]) for held in self.held_by_id.values()))
 
     def stats(self):
         free = self.bytes_free
@@ -74,8 +86,6 @@ class SizedDevice(WorldDevice):
 
 class SpaceWorld(ChangingWorld):
     """`hosts`: for each machine, how many fragments each of its disks holds. `profile`: None for the default."""
-
-    chunk_bytes = 1680  # a multiple of every number of data fragments
 
     def __init__(self, seed, kind, hosts, profile=None, zones=1, groups=32):
         self.kind, self.zones, self.groups, self._plan = kind, zones, groups, (hosts, profile)
@@ -96,14 +106,12 @@ class SpaceWorld(ChangingWorld):
         self.registry = HeartbeatRegistry(self.now_ms, lambda: self.now_s, lambda: self.truth)
         self.command(RaiseFormats("", FORMATS))
         default = profile_for_disks(len(hosts[0])).needed if self.is_server else 4 if len(hosts) > 5 else 1
-        needed = profile.needed if profile else default
-        self.fragment_bytes = self.chunk_bytes // needed
-        self.scale = math.ceil(CHUNK_BYTES_MAX / self.fragment_bytes)
+        self.chunk_bytes = FRAGMENT_BYTES * (profile.needed if profile else default)
         if profile:
             self.command(PutProfile("", profile))
         if self.is_server:
             self.members[NODE_ID] = Member(self, NODE_ID)
-            self.server_changes().add([self.disks.mount(size) for size in hosts[0]])
+            self.server_changes().add([self.disks.mount(size, later=n) for n, size in enumerate(hosts[0])])
         else:
             self.set_state(IN, *[number for sizes in hosts for number in self.join(sizes)])
 
@@ -140,13 +148,13 @@ class SpaceWorld(ChangingWorld):
     def attach(self, node_id, size):
         """A new disk in a machine of a cluster; it waits."""
         number = self.truth.numbered + 1
-        device = self.devices[number] = SizedDevice(self, number, size * self.fragment_bytes)
+        device = self.devices[number] = SizedDevice(self, number, size)
         disks, zone = {device.device_id: device.bytes_total}, f"zone-{int(node_id[5:]) % self.zones}"
         assert not self.command(RegisterNode("", node_id, ADDRESS, zone, disks, self.now_ms())).error
         return number
 
     def is_full(self, number):
-        return self.devices[number].bytes_free < CHUNK_BYTES_MAX
+        return self.devices[number].bytes_free < FRAGMENT_BYTES
 
     def counts(self, device):
         return device.number in self.truth.devices and super().counts(device)
@@ -246,7 +254,8 @@ class SpaceWorld(ChangingWorld):
         while len(stored) < objects:
             blob = self._in_next_group(self.made(self.truth.profile_for(STANDARD)))
             try:
-                chunks.put(blob.name, memoryview(blob.chunk))
+                with patch.object(limits, "CHUNK_BYTES_MAX", self.chunk_bytes):
+                    chunks.put(blob.name, memoryview(blob.chunk))
             except StoreError:
                 break
             self.live[blob.name.blob_id] = blob
@@ -274,7 +283,7 @@ class SpaceWorld(ChangingWorld):
 
     def objects_in(self, size):
         """The number of objects in this many bytes."""
-        return size / self.scale / self.chunk_bytes
+        return size / self.chunk_bytes
 
     def fill_to(self, percent):
         """Of the usable space. From 100, until an upload is refused."""
@@ -291,11 +300,11 @@ class Directories:
     def __init__(self, world):
         self._world, self._known, self._mounted = world, {}, {}
 
-    def mount(self, size, path=None):
-        """An empty disk; returns its path."""
+    def mount(self, size, path=None, later=0):
+        """An empty disk, which is registered next or `later`; returns its path."""
         world = self._world
-        number = max(world.devices, default=0) + 1
-        world.devices[number] = SizedDevice(world, number, size * world.fragment_bytes)
+        number = world.truth.numbered + 1 + later
+        world.devices[number] = SizedDevice(world, number, size)
         path = path or f"/disk{number}"
         self._mounted[path] = world.devices[number]
         return path

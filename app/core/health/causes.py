@@ -9,7 +9,6 @@ from typing import Final, NamedTuple
 
 from app.core.health import codes
 from app.core.health.conditions import Condition, steps_of
-from app.core.health.next_steps import NO_ROOM_TO_REBUILD, REBUILD_WAITS_FOR_SPACE, SMALL_DISK
 from app.core.health.steps import NextStep, StepKind, text_of
 
 _OUTAGES: Final = (codes.DATABASE_STOPPED.code, codes.NO_LEADER.code)
@@ -18,8 +17,8 @@ _ROLES: Final = tuple(
 )
 _FULL: Final = (codes.DISK_FULL.code, codes.DISK_NEARLY_FULL.code)
 _CAUSES: Final = (
-    *(*_OUTAGES, *_ROLES, codes.DISK_DOWN.code, SMALL_DISK, *_FULL),
-    *(REBUILD_WAITS_FOR_SPACE, NO_ROOM_TO_REBUILD, codes.REPAIR_PAUSED.code),
+    *(*_OUTAGES, *_ROLES, codes.DISK_DOWN.code, codes.SMALL_DISK.code, *_FULL),
+    *(codes.REBUILD_WAITS_FOR_SPACE.code, codes.NO_ROOM_TO_REBUILD.code, codes.REPAIR_PAUSED.code),
 )
 """In the order of display."""
 _OF_OTHER_WORK: Final = (StepKind.AWAIT_MOVE, StepKind.AWAIT_COMPARISON)  # two conditions can wait for it independently

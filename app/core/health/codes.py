@@ -302,6 +302,24 @@ DISK_NEARLY_FULL: Final = ConditionKind(
     _FREE_SPACE,
     is_public=True,
 )
+REBUILD_WAITS_FOR_SPACE: Final = ConditionKind(
+    "rebuild_waits_for_space",
+    WARNING,
+    "a rebuild, a repair or a move waits, because it would take the remaining space for uploads",
+    "bring back the disks and hosts that are down, add disks, or delete objects",
+)
+NO_ROOM_TO_REBUILD: Final = ConditionKind(
+    "no_room_to_rebuild",
+    WARNING,
+    "if a disk failed, the others would have no room to rebuild its data",
+    "add disks or delete objects. If you keep a spare disk instead, silence this warning",
+)
+SMALL_DISK: Final = ConditionKind(
+    "small_disk",
+    WARNING,
+    "a small disk limits the usable space or the redundancy",
+    "add a larger disk, and then remove the small one",
+)
 DATABASE_DISK_NEARLY_FULL: Final = ConditionKind(
     "database_disk_nearly_full",
     WARNING,

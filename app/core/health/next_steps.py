@@ -17,10 +17,6 @@ from app.core.health.conditions import AdvisedCondition, Condition
 from app.core.health.facts import DiskFacts, Facts, HostFacts, HostState, InstallationKind, Outage
 from app.core.health.steps import NextStep, StepKind, describe, text_of
 
-REBUILD_WAITS_FOR_SPACE: Final = "rebuild_waits_for_space"
-NO_ROOM_TO_REBUILD: Final = "no_room_to_rebuild"
-SMALL_DISK: Final = "small_disk"
-
 _Steps = list[NextStep]
 
 
@@ -327,9 +323,12 @@ _RULES: Final[Mapping[str, _Rule]] = {
     codes.DISK_DOWN.code: _disk_down,
     codes.DISK_FULL.code: _disk_full,
     codes.DISK_NEARLY_FULL.code: _disk_full,
-    SMALL_DISK: _small_disk,
-    REBUILD_WAITS_FOR_SPACE: lambda facts, _: [*_missing(facts), *_more_space(facts, _short(facts))],
-    NO_ROOM_TO_REBUILD: lambda facts, _: [*_space(facts, _short(facts)), _step(StepKind.KEEP_SPARE_DISK, facts)],
+    codes.SMALL_DISK.code: _small_disk,
+    codes.REBUILD_WAITS_FOR_SPACE.code: lambda facts, _: [*_missing(facts), *_more_space(facts, _short(facts))],
+    codes.NO_ROOM_TO_REBUILD.code: lambda facts, _: [
+        *_space(facts, _short(facts)),
+        _step(StepKind.KEEP_SPARE_DISK, facts),
+    ],
     codes.HOST_DOWN.code: _role_down,
     codes.GATEWAY_DOWN.code: _role_down,
     codes.MANAGER_DOWN.code: _role_down,

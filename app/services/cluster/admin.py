@@ -81,6 +81,7 @@ from app.services.cluster.redundancy_levels import (
     sum_ledgers,
 )
 from app.services.cluster.rollout import Releases, describe_mixed, node_releases, release_text
+from app.services.cluster.space_status import SpaceStatus
 from app.services.cluster.status_facts import StatusInputs, facts_of
 from app.services.cluster.transition_status import TransitionStatus
 from app.services.cluster.zone_status import (
@@ -134,6 +135,7 @@ class ClusterStatus:
         self.probed: Callable[[], ProbedMachines | None] = lambda: None
         """What a manager of such a cluster has found out by itself during an outage."""
         self.disk_paths: Callable[[], DiskPaths] = empty_dict
+        self._space = SpaceStatus(is_cluster=copies is None)
         self._stored: set[int] = set()  # profiles that had chunks when they could last be counted
         self.history = history or RedundancyHistory(now_ms)
         self._transition = TransitionStatus()
@@ -420,6 +422,8 @@ class ClusterStatus:
             yield from self._stranded_conditions(placement)
         yield from repair_conditions(placement)
         yield from self._blocked_moves(placement)
+        down = {device.number for device in _down_devices(placement, health, self._silent_hosts(health))}
+        yield from self._space.conditions(placement, health, down, self.disk_paths())
         yield from conversion_conditions(placement)
         if self.is_converting():
             yield codes.CONVERTING()

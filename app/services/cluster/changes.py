@@ -281,7 +281,7 @@ class ClusterChanges:
 
     def _finish(self, before: Placement, numbers: dict[str, list[int]]) -> DeviceChanges:
         """End a change of devices. In a cluster, the command itself has adapted the default profile."""
-        disks = len(devices_in(self._placement()))
+        disks = devices_in(self._placement())
         if not self._wide and (profile := profile_after_change(before, disks, self._compression)):
             self._commands.submit(partial(PutProfile, profile=profile))
         after = settled(self._placement())

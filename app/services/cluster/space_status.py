@@ -5,14 +5,13 @@ from collections.abc import Iterator, Mapping, Set
 from typing import Final
 
 from app.core import limits
-from app.core.foreign_text import shell_word
 from app.core.health import codes
 from app.core.health.conditions import Condition
 from app.core.placement.capacity import Capacity, Fill, fullest
 from app.core.placement.cluster_map import IN, SCRUB, STANDARD, Device, Placement
 from app.core.placement.upload_reserve import measured_devices, receiving_devices, reserve_bytes, upload_level
 from app.services.cluster.last_copies import Health
-from app.services.cluster.moves import DiskPaths, device_name
+from app.services.cluster.moves import DiskPaths, device_name, subject_of
 from app.services.cluster.rebuilds import Rebuild
 
 _SMALL_FROM_PERCENT: Final = 80  # the fill from which a small disk is reported, before `disk_nearly_full`
@@ -54,8 +53,7 @@ class SpaceStatus:
                 device, names = placement.devices[refusal.limit.number], self._names(placement, lost)
                 yield codes.REBUILD_WAITS_FOR_SPACE(
                     f"the data of {names} is not rebuilt on the others, because {refusal.reason}",
-                    subject=self._subject(device),
-                    remedy=f"bring back or replace {names}. To rebuild instead, {self._free_space(device)}",
+                    subject=subject_of(device, self._paths),
                 )
 
     def _stopped_work(self, placement: Placement, health: Health, down: Set[int]) -> Iterator[Condition]:
@@ -63,8 +61,7 @@ class SpaceStatus:
             device, work = placement.devices[limit.number], "the move of data" if placement.pending else "repair"
             yield codes.REBUILD_WAITS_FOR_SPACE(
                 f"{work} has stopped to leave room for uploads: {self._name(device)} is {limit.percent} % full",
-                subject=self._subject(device),
-                remedy=f"{self._free_space(device)}; it then continues by itself",
+                subject=subject_of(device, self._paths),
             )
 
     def _no_room_to_rebuild(self, placement: Placement, health: Health) -> Iterator[Condition]:
@@ -74,8 +71,7 @@ class SpaceStatus:
                 yield codes.NO_ROOM_TO_REBUILD(
                     f"if {self._name(placement.devices[number])} failed, the others could not rebuild its data: "
                     f"{self._name(device)} would be {limit.percent} % full",
-                    subject=self._subject(device),
-                    remedy=f"{self._free_space(device)}. If you keep a spare disk instead, silence this warning",
+                    subject=subject_of(device, self._paths),
                 )
                 return
 
@@ -91,22 +87,7 @@ class SpaceStatus:
         )
         if len(small) > 1:
             message += f". The same applies to {len(small) - 1} more"
-        remove = f"cluster drain-devices {device.number}"
-        if not self._is_cluster:
-            remove = f"disk remove {shell_word(self._subject(device))}"
-        remedy = (
-            f"replace it with a larger disk: {self._add_disks(device, 'the new one')}, then run `zapfs admin {remove}`"
-        )
-        yield codes.SMALL_DISK(message, subject=self._subject(device), remedy=remedy)
-
-    def _free_space(self, device: Device) -> str:
-        where = ", and to any other host that is as full" if self._is_cluster else ""
-        return f"{self._add_disks(device, 'disks')}{where}, or delete objects"
-
-    def _add_disks(self, device: Device, disks: str) -> str:
-        if self._is_cluster:
-            return f"add {disks} to {device.node_id}"
-        return f"add {disks} with `zapfs admin disk add DIRECTORY`"
+        yield codes.SMALL_DISK(message, subject=subject_of(device, self._paths))
 
     def _names(self, placement: Placement, numbers: Set[int]) -> str:
         """A host stands for all its devices."""
@@ -117,10 +98,6 @@ class SpaceStatus:
 
     def _name(self, device: Device) -> str:
         return device_name(device, self._paths)
-
-    def _subject(self, device: Device) -> str:
-        paths = (path for path, device_id in self._paths.items() if device_id == device.device_id)
-        return next(paths, f"{device.node_id}/device-{device.number}")
 
 
 def _places(placement: Placement) -> Counter[int]:

@@ -9,7 +9,6 @@ from app.core.cluster.machines import Machine
 from app.core.health import codes
 from app.core.health.conditions import Condition
 from app.core.health.facts import DiskFacts, Facts, HostFacts, HostState, InstallationKind, Outage
-from app.core.health.next_steps import NO_ROOM_TO_REBUILD, REBUILD_WAITS_FOR_SPACE, SMALL_DISK
 from app.core.limits import CHUNK_BYTES_MAX, HEARTBEAT_SECONDS_MAX
 from app.core.placement.cluster_map import DRAINING, IN, REBALANCE, REPAIR, STANDARD, WAITING, Device, DeviceReport
 from app.core.placement.upload_room import lacks_room
@@ -70,7 +69,7 @@ def facts_of(seen: StatusInputs, conditions: Sequence[Condition] = ()) -> Facts:
         ),
         is_repair_paused=placement.heal_settings(REPAIR).paused,
         is_rebalance_paused=placement.heal_settings(REBALANCE).paused,
-        waits_for_space=any(one.code == REBUILD_WAITS_FOR_SPACE for one in conditions),
+        waits_for_space=any(one.code == codes.REBUILD_WAITS_FOR_SPACE.code for one in conditions),
         full_classes=tuple(name for name, profile in classes.items() if lacks_room(placement, profile, *devices)),
         copying_members=seen.copying_members,
         outage=seen.outage,
@@ -117,9 +116,11 @@ def _disks(seen: StatusInputs, expected: Sequence[Device], conditions: Sequence[
             is_down=is_down,
             is_out=device.silent,
             is_full=bool(report and report.bytes_total and not is_down and report.bytes_free < CHUNK_BYTES_MAX),
-            is_small=(SMALL_DISK, name) in raised,
+            is_small=(codes.SMALL_DISK.code, name) in raised,
             is_draining=device.state == DRAINING,
             has_errors=bool(report and report.errors),
-            lacks_room=any((code, name) in raised for code in (REBUILD_WAITS_FOR_SPACE, NO_ROOM_TO_REBUILD)),
+            lacks_room=any(
+                (kind.code, name) in raised for kind in (codes.REBUILD_WAITS_FOR_SPACE, codes.NO_ROOM_TO_REBUILD)
+            ),
             own_step=own_steps.get(name, ""),
         )

@@ -57,12 +57,13 @@ def digests_by_group(
     }
 
 
-def devices_to_compare(view: ClusterView, key: GroupKey) -> list[int]:
-    """The reachable homes of a group. Also all other devices if the homes have no fragment to spare, or one is full."""
+def devices_to_compare(view: ClusterView, key: GroupKey, *, is_handed_off: bool) -> list[int]:
+    """The reachable homes of a group. Also all other devices if the homes have no fragment to spare, or may not know
+    every blob."""
     homes = [number for number in view.all_homes(key) if number in view.up]
     spares = (len(_reachable_places(view, key, profile)) - profile.needed for profile in profiles_of(view, key))
     is_reduced = not view.up.issuperset(view.homes(key)) and not view.is_pending(key)
-    asks_all = view.is_handed_off(key) or (is_reduced and 0 in spares)
+    asks_all = is_handed_off or (is_reduced and 0 in spares)
     return [*homes, *sorted(view.up.difference(homes))] if asks_all else homes
 
 
@@ -71,11 +72,13 @@ def profiles_of(view: ClusterView, key: GroupKey) -> list[Profile]:
     return [profile for profile in view.placement.profiles.values() if profile.width == key[0]]
 
 
-def agreeing_blobs(view: ClusterView, key: GroupKey, held: HeldDigests) -> list[AgreeingBlobs] | None:
+def agreeing_blobs(
+    view: ClusterView, key: GroupKey, held: HeldDigests, *, is_handed_off: bool
+) -> list[AgreeingBlobs] | None:
     """The blobs of a group by profile, if its reachable homes have the same ones and can serve them; None if the group
     must be listed."""
     found = []
-    homes, is_anywhere = set(view.all_homes(key)), view.is_pending(key) or view.is_handed_off(key)
+    homes, is_anywhere = set(view.all_homes(key)), view.is_pending(key) or is_handed_off
     for profile in profiles_of(view, key):
         seen: set[FragmentDigest] = set()
         where: dict[int, set[int]] = {}

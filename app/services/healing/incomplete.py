@@ -6,11 +6,12 @@ so the blobs that are reported then are counted here until it resumes.
 """
 
 from collections import deque
+from collections.abc import Mapping
 from functools import cache
 
 from app.core import limits
 from app.core.model import BlobId
-from app.core.placement.cluster_map import profile_number_of
+from app.core.placement.cluster_map import blob_id_time_ms, profile_number_of
 from app.core.placement.margins import Margin, margin_of
 from app.ports.storage import BlobName
 from app.services.healing.redundancy import (
@@ -19,10 +20,12 @@ from app.services.healing.redundancy import (
     ClusterView,
     FragmentLocations,
     FragmentPlace,
+    GroupKey,
     is_write_in_progress,
 )
 
 _COUNTED_MS = limits.HEAL_RETRY_SECONDS * 1000
+_YOUNG_MS = limits.HEAL_WRITE_IN_PROGRESS_SECONDS * 1000
 
 
 class IncompleteBlobs:
@@ -57,9 +60,18 @@ class IncompleteBlobs:
         self._up = up
         return [self._due.popleft() for _ in range(min(limit, len(self._due)))]
 
-    def uncounted(self, view: ClusterView, now_ms: int) -> dict[BlobId, tuple[str, Margin]]:
-        """The level and the margin of those that sweeps may not have counted yet."""
+    def uncounted(
+        self, view: ClusterView, now_ms: int, swept_ms: Mapping[GroupKey, int]
+    ) -> dict[BlobId, tuple[str, Margin]]:
+        """The level and the margin of those that sweeps may not have counted yet. `swept_ms`: the date of the last
+        sweep of each group that this node leads. With a long repair, the next one can be hours away."""
         placement = view.placement
+
+        def is_uncounted(blob_id: BlobId) -> bool:
+            if blob_id in self._postponed or is_write_in_progress(blob_id, now_ms - _COUNTED_MS):
+                return True
+            key = view.group_key_of(blob_id)
+            return key in swept_ms and swept_ms[key] - _YOUNG_MS < blob_id_time_ms(blob_id) < now_ms
 
         @cache
         def judge(number: int, homes: tuple[int, ...], places: tuple[FragmentPlace, ...]) -> tuple[str, Margin]:
@@ -73,6 +85,5 @@ class IncompleteBlobs:
         return {
             blob_id: judge(profile_number_of(blob_id), placement.homes(blob_id), places)
             for blob_id, places in self._kept.items()
-            if blob_id in self._postponed or is_write_in_progress(blob_id, now_ms - _COUNTED_MS)
-            if placement.profile(blob_id)
+            if placement.profile(blob_id) and is_uncounted(blob_id)
         }

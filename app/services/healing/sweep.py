@@ -135,7 +135,7 @@ class GroupState:
     `lacks_fragments`: some are on no device, as opposed to misplaced. `is_verified`: see moved_fragments.py.
     `moves_ms`: when a node last reported progress in moving many fragments. `is_urgent`: it has critical blobs, and no
     repair was tried since they were counted; blobs that cannot be repaired must not hold up other groups.
-    `disks_survived`: of its weakest blob, under the same proviso. `doubts`: about blobs with too few fragments.
+    `disks_survived`: of its weakest blob, under the same proviso. `swept_ms`: the date at which its last walk began. `doubts`: about blobs with too few fragments.
     `awaited`: the homes without room, if only they keep it from being repaired; `awaited_ms`: since when."""
 
     since_ms: int
@@ -146,6 +146,7 @@ class GroupState:
     has_work: bool = False
     is_complete: bool = False
     recount_ms: int = 0
+    swept_ms: int = 0
     lacks_fragments: bool = False
     is_verified: bool = False
     moves_ms: int = 0
@@ -155,6 +156,12 @@ class GroupState:
     awaited_ms: int = 0
     doubts: Doubts = field(default_factory=Doubts)
     prefetched: _Prefetched | None = None
+
+    def is_handed_off(self, view: ClusterView, key: GroupKey) -> bool:
+        """As ClusterView.is_handed_off. A blob that only handoffs have also stays there for a while after its homes
+        have room again."""
+        homes = set(view.all_homes(key))
+        return view.is_handed_off(key) or (homes <= view.up and not self.counts.holders <= homes)
 
     def has_digests(self, view: ClusterView, key: GroupKey, at_ms: int) -> bool:
         """Whether `prefetched` is recent, and of the present devices."""
@@ -462,6 +469,7 @@ class GroupSweeper:
         is_untried = not walk.repairs or bool(awaited)
         state.is_urgent = is_untried and found.counts.has_critical
         state.disks_survived = found.counts.disks_survived if is_untried else math.inf
+        state.swept_ms = walk.date_ms
         state.recount_ms = walk.at_ms + limits.HEAL_WRITE_IN_PROGRESS_SECONDS * 1000 if found.has_young else 0
         state.doubts, state.prefetched = found.doubts, None  # digests from before a repair are outdated
         if found.doubts.is_unconfirmed:
@@ -471,7 +479,11 @@ class GroupSweeper:
 
     def prefetch(self, view: ClusterView, groups: Mapping[GroupKey, GroupState]) -> None:
         """Fetch the digests for the next comparison of these groups, with one request to each device."""
-        found = digests_by_group(self._data.device, view, {key: devices_to_compare(view, key) for key in groups})
+        asked = {
+            key: devices_to_compare(view, key, is_handed_off=state.is_handed_off(view, key))
+            for key, state in groups.items()
+        }
+        found = digests_by_group(self._data.device, view, asked)
         until_ms = self._monotonic_ms() + _PREFETCH_MS
         for key, state in groups.items():
             state.prefetched = _Prefetched(group_signature(view, key), until_ms, found.get(key))
@@ -481,7 +493,10 @@ class GroupSweeper:
         compared several times, unless it is known to need repair."""
         view, key, state = walk.view, walk.key, walk.state
         prefetched = None if walk.repairs else state.prefetched
-        numbers = walk.devices_to_ask() if walk.repairs and walk.is_moving() else devices_to_compare(view, key)
+        is_handed_off = state.is_handed_off(view, key)
+        numbers = devices_to_compare(view, key, is_handed_off=is_handed_off)
+        if walk.repairs and walk.is_moving():
+            numbers = walk.devices_to_ask()
         if prefetched is not None and prefetched.held is not None and prefetched.held.keys() != set(numbers):
             prefetched = None  # fetched for other devices, for example before a home became full
         for _ in range(0 if walk.verifies_moves() else _DIGEST_TRIES):
@@ -489,11 +504,11 @@ class GroupSweeper:
                 held = digests_by_group(self._data.device, view, {key: numbers}).get(key)
             else:
                 held, prefetched = prefetched.held, None
-            if view.is_handed_off(key):
+            if is_handed_off:
                 walk.handoffs.update(number for number in numbers if held is None or held[number])
             if held is None:
                 return None
-            agreeing = agreeing_blobs(view, key, held)
+            agreeing = agreeing_blobs(view, key, held, is_handed_off=is_handed_off)
             is_large = any(one.count > limits.HEAL_PAGE_NAMES for each in held.values() for one in each.values())
             reachable = view.up.intersection(walk.homes)
             is_explained = not state.counts.not_full or len(reachable) < len(set(walk.homes))

@@ -14,9 +14,6 @@ from app.core.health import codes
 from app.core.health.facts import DiskFacts, Facts, HostFacts, HostState, InstallationKind, Outage
 from app.core.health.next_steps import (
     CHOSEN_CODES,
-    NO_ROOM_TO_REBUILD,
-    REBUILD_WAITS_FOR_SPACE,
-    SMALL_DISK,
     is_only_moving,
     next_steps,
 )
@@ -66,7 +63,7 @@ OF_SERVERS = {
     *("objects_lost", "objects_unreadable", "objects_unconfirmed", "census_incomplete", "redundancy_critical"),
     *("redundancy_reduced", "redundancy_unknown", "reads_unavailable", "writes_unavailable", "move_blocked"),
     *("repair_paused", "disk_down", "disk_full", "disk_nearly_full", "single_point_of_failure"),
-    *(SMALL_DISK, REBUILD_WAITS_FOR_SPACE, NO_ROOM_TO_REBUILD),
+    *(codes.SMALL_DISK.code, codes.REBUILD_WAITS_FOR_SPACE.code, codes.NO_ROOM_TO_REBUILD.code),
 }
 CODES = {
     ONE_DISK: {"disk_down", "redundancy_unknown", "reads_unavailable", "writes_unavailable"},
@@ -110,10 +107,10 @@ def raised(facts):
         "disk_down": ["d"] * disk.is_down,
         "disk_full": ["d"] * disk.is_full,
         "disk_nearly_full": ["d"] * (not (disk.is_down or disk.is_full)),
-        SMALL_DISK: ["d"] * disk.is_small,
+        codes.SMALL_DISK.code: ["d"] * disk.is_small,
         "move_blocked": ["d"] * (facts.is_moving and (disk.blocks_move or (disk.is_down and not disk.is_out))),
         "repair_paused": [""] * facts.is_repair_paused,
-        REBUILD_WAITS_FOR_SPACE: [""] * facts.waits_for_space,
+        codes.REBUILD_WAITS_FOR_SPACE.code: [""] * facts.waits_for_space,
         "host_down": ["file-c" for host in facts.hosts if host.is_missing],
         **dict.fromkeys(("gateway_down", "manager_down", "database_member_down"), ["file-c"] * len(facts.hosts)),
     }

@@ -14,7 +14,6 @@ from app.core.cluster.machines import NO_ROSTER
 from app.core.health import codes
 from app.core.health.causes import explain
 from app.core.health.conditions import Condition
-from app.core.health.next_steps import REBUILD_WAITS_FOR_SPACE, SMALL_DISK
 from app.core.health.steps import StepKind
 from app.core.health.verdict import Verdict, judge
 from app.core.metadata_copies import MetadataCopies
@@ -118,9 +117,9 @@ def test_running_machine_is_not_to_be_started_when_one_of_its_roles_is_down(clus
 
 def test_small_disk_is_the_cause_of_its_being_full(cluster):
     change_disk(cluster, "file-b", bytes_free=0)
-    small = Condition(SMALL_DISK, "warning", "file-b/device-2", "", "")
+    small = Condition(codes.SMALL_DISK.code, "warning", "file-b/device-2", "", "")
     cause, full = explain(judge(cluster.cluster_status.conditions([small])).problems)
-    assert (cause.condition.code, cause.is_cause, full.is_consequence) == (SMALL_DISK, True, True)
+    assert (cause.condition.code, cause.is_cause, full.is_consequence) == (codes.SMALL_DISK.code, True, True)
     assert "add disks" not in cause.condition.remedy + full.condition.remedy
 
 
@@ -134,7 +133,7 @@ def test_repair_that_cannot_proceed_has_no_remaining_time_and_copies_nothing(clu
     if obstacle == "disk":
         change_disk(cluster, "file-b", status="down")
     else:
-        report(cluster, "file-b", conditions=(Condition(REBUILD_WAITS_FOR_SPACE, "warning", "", "", ""),))
+        report(cluster, "file-b", conditions=(Condition(codes.REBUILD_WAITS_FOR_SPACE.code, "warning", "", "", ""),))
     assert status.summary()["work"][0]["eta_s"] is None
     cause = "devices that are down: 2" if obstacle == "disk" else "the rebuild waits for space"
     assert cluster.status.listing()["summary"].endswith(f"stored data would not survive another failure ({cause})")
@@ -142,9 +141,9 @@ def test_repair_that_cannot_proceed_has_no_remaining_time_and_copies_nothing(clu
 
 def test_host_that_is_not_rebuilt_for_lack_of_space_is_not_awaited(cluster):
     cluster.stop("c")
-    waits = Condition(REBUILD_WAITS_FOR_SPACE, "warning", "file-a/device-1", "", "")
+    waits = Condition(codes.REBUILD_WAITS_FOR_SPACE.code, "warning", "file-a/device-1", "", "")
     for one in cluster.cluster_status.conditions([waits]):
-        if one.code in (REBUILD_WAITS_FOR_SPACE, "redundancy_reduced"):
+        if one.code in (codes.REBUILD_WAITS_FOR_SPACE.code, "redundancy_reduced"):
             steps = [(step.step, *step.hosts) for step in one.steps]
             assert steps == [
                 (StepKind.START_HOST, "c"),
