@@ -1,5 +1,7 @@
 """An operator who does what the status of a SpaceWorld prints, and nothing else."""
 
+from functools import partial
+
 from app.core.errors import CommandRefused
 from app.core.health import codes
 from app.core.health.causes import explain
@@ -72,13 +74,24 @@ def _largest(world):
 
 
 def _replace(world, step):
+    """If that is refused because objects may depend on the disk, `zapfs fsck` decides, as the status advises."""
     old = step.devices[0]
     if world.is_server:
-        world.server_changes().replace(world.disks.mount(_size(world, old), world.disks.path_of(old)))
+        path = world.disks.mount(_size(world, old), world.disks.path_of(old))
+        replace = partial(world.server_changes().replace, path)
     else:
         new = world.attach(world.truth.devices[old].node_id, _size(world, old))
         world.beat()
-        world.cluster_changes().replace(DeviceSelection((old,)), (new,))
+
+        def replace(lost):
+            world.cluster_changes().replace(DeviceSelection((old,), lost=lost), (new,))
+
+    try:
+        replace(lost=False)
+    except CommandRefused as refusal:
+        if "--lost" not in str(refusal) or not world.may_lose([n for n in world.devices if not world.answers(n)]):
+            raise
+        replace(lost=True)
 
 
 def _give_up(world, step):

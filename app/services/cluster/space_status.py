@@ -142,8 +142,13 @@ def _stopping_device(placement: Placement, health: Health, down: Set[int]) -> Fi
     is_incomplete = any(counts.reduced or counts.critical for node in nodes for counts in node.ledger.values())
     if not (is_incomplete and at_reserve(1.0)) or (down and not placement.pending):  # then that is the cause
         return None
-    waiting = receiving_devices(placement) if placement.pending else reports
-    return fullest({n: fill for n, fill in at_reserve(upload_level(placement, reports)).items() if n in waiting})
+    stopped = at_reserve(upload_level(placement, reports))
+    if not placement.pending:
+        return fullest(stopped)
+    # A home that stays in its group holds the move up too, if it had no room for some uploads.
+    moving = (placement.current.homes(width, group) for width, groups in placement.pending.items() for group in groups)
+    candidates = receiving_devices(placement), {number for homes in moving for number in homes}
+    return next(filter(None, (fullest({n: stopped[n] for n in each & stopped.keys()}) for each in candidates)), None)
 
 
 def _small_disks(placement: Placement, fills: Mapping[int, Fill]) -> dict[int, Fill]:
