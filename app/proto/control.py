@@ -29,6 +29,7 @@ from app.core.placement.database_report import (
     ShardReport,
     ShardSize,
 )
+from app.core.placement.dependence import Dependence
 from app.core.placement.machine_check import BlockedPorts, MachineCheck
 from app.core.placement.savings import Savings
 from app.core.space.report import SpaceSummary
@@ -137,6 +138,16 @@ def _counts_value(counts: pb.LedgerReport) -> RedundancyCounts:
         counts.hosts_survived if counts.HasField("hosts_survived") else None,
         counts.disks_survived if counts.HasField("disks_survived") else None,
         counts.zones_survived if counts.HasField("zones_survived") else None,
+        dependence=_dependence_value(counts.dependence) if counts.HasField("dependence") else None,
+    )
+
+
+def _dependence_value(message: pb.Dependence) -> Dependence:
+    return Dependence(
+        tuple(message.down),
+        message.hosts_survived if message.HasField("hosts_survived") else None,
+        message.zones_survived if message.HasField("zones_survived") else None,
+        tuple(message.needed_hosts),
     )
 
 

@@ -49,7 +49,7 @@ class DeviceReport(_message.Message):
     def __init__(self, number: _Optional[int] = ..., status: _Optional[str] = ..., bytes_total: _Optional[int] = ..., bytes_free: _Optional[int] = ..., fragments: _Optional[int] = ..., errors: _Optional[int] = ..., recovery: _Optional[str] = ..., disk: _Optional[str] = ..., is_disk_certain: _Optional[bool] = ..., start_id: _Optional[int] = ...) -> None: ...
 
 class LedgerReport(_message.Message):
-    __slots__ = ("full", "reduced", "critical", "lost", "unswept", "verified_ms", "unreadable", "hosts_survived", "disks_survived", "zones_survived")
+    __slots__ = ("full", "reduced", "critical", "lost", "unswept", "verified_ms", "unreadable", "hosts_survived", "disks_survived", "zones_survived", "dependence")
     FULL_FIELD_NUMBER: _ClassVar[int]
     REDUCED_FIELD_NUMBER: _ClassVar[int]
     CRITICAL_FIELD_NUMBER: _ClassVar[int]
@@ -60,6 +60,7 @@ class LedgerReport(_message.Message):
     HOSTS_SURVIVED_FIELD_NUMBER: _ClassVar[int]
     DISKS_SURVIVED_FIELD_NUMBER: _ClassVar[int]
     ZONES_SURVIVED_FIELD_NUMBER: _ClassVar[int]
+    DEPENDENCE_FIELD_NUMBER: _ClassVar[int]
     full: int
     reduced: int
     critical: int
@@ -70,7 +71,20 @@ class LedgerReport(_message.Message):
     hosts_survived: int
     disks_survived: int
     zones_survived: int
-    def __init__(self, full: _Optional[int] = ..., reduced: _Optional[int] = ..., critical: _Optional[int] = ..., lost: _Optional[int] = ..., unswept: _Optional[int] = ..., verified_ms: _Optional[int] = ..., unreadable: _Optional[int] = ..., hosts_survived: _Optional[int] = ..., disks_survived: _Optional[int] = ..., zones_survived: _Optional[int] = ...) -> None: ...
+    dependence: Dependence
+    def __init__(self, full: _Optional[int] = ..., reduced: _Optional[int] = ..., critical: _Optional[int] = ..., lost: _Optional[int] = ..., unswept: _Optional[int] = ..., verified_ms: _Optional[int] = ..., unreadable: _Optional[int] = ..., hosts_survived: _Optional[int] = ..., disks_survived: _Optional[int] = ..., zones_survived: _Optional[int] = ..., dependence: _Optional[_Union[Dependence, _Mapping]] = ...) -> None: ...
+
+class Dependence(_message.Message):
+    __slots__ = ("down", "hosts_survived", "zones_survived", "needed_hosts")
+    DOWN_FIELD_NUMBER: _ClassVar[int]
+    HOSTS_SURVIVED_FIELD_NUMBER: _ClassVar[int]
+    ZONES_SURVIVED_FIELD_NUMBER: _ClassVar[int]
+    NEEDED_HOSTS_FIELD_NUMBER: _ClassVar[int]
+    down: _containers.RepeatedScalarFieldContainer[int]
+    hosts_survived: int
+    zones_survived: int
+    needed_hosts: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, down: _Optional[_Iterable[int]] = ..., hosts_survived: _Optional[int] = ..., zones_survived: _Optional[int] = ..., needed_hosts: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class WorkReport(_message.Message):
     __slots__ = ("kind", "done", "waiting", "bytes_per_s", "errors")

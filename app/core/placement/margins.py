@@ -1,7 +1,7 @@
 """How many failures a blob survives, by the fragments that exist instead of those that its profile calls for."""
 
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Container, Iterable, Mapping, Sequence
 from functools import partial
 from itertools import accumulate
 from operator import eq
@@ -9,6 +9,7 @@ from typing import Final, NamedTuple
 
 from app.core.placement.cluster_map import IN, Placement, Profile
 from app.core.placement.database_report import SYNCED, DatabaseMember
+from app.core.placement.dependence import NEEDED_HOSTS_MAX, Dependence
 
 
 class Margin(NamedTuple):
@@ -66,6 +67,52 @@ def margin_of(placement: Placement, profile: Profile, where: Where, homes: Seque
     places = list(map(domains, counted_devices(where, homes, domains)))
     spare = len(places) - profile.needed
     return Margin(*(failures_survived(Counter(one[kind] for one in places).values(), spare) for kind in _KINDS))
+
+
+class Exposure(NamedTuple):
+    """The margin of some blobs, and each host whose loss alone would make one of them unreadable."""
+
+    margin: Margin
+    needed_hosts: frozenset[str]
+
+
+def exposure_of(
+    placement: Placement, profile: Profile, where: Where, homes: Sequence[int], up: Container[int]
+) -> Exposure:
+    """A move never lowers the margin, but it may change the host on which a blob without a margin depends. So a
+    fragment that is away from home counts as lost with any host that has it, or that may receive it."""
+    margin = margin_of(placement, profile, where, homes)
+    if margin.hosts:
+        return Exposure(margin, frozenset())
+    fragments = {index: devices for index, devices in where.items() if devices}
+    shares = Counter[str]()
+    for index, devices in fragments.items():
+        home = [homes[index % len(homes)]] if homes else []
+        places = home if home and home[0] in devices else [*devices, *(number for number in home if number in up)]
+        shares.update({placement.devices[number].node_id for number in places})
+    spare = len(fragments) - profile.needed
+    return Exposure(margin, frozenset(host for host, share in shares.items() if share > spare))
+
+
+def assumed_exposure(placement: Placement, margin: Margin) -> Exposure:
+    """For a blob whose places are unknown."""
+    return Exposure(margin, frozenset(() if margin.hosts else placement.nodes))
+
+
+def combined(exposures: Iterable[Exposure | None]) -> Exposure | None:
+    """That of all these blobs together; None without any."""
+    known = [exposure for exposure in exposures if exposure is not None]
+    margin = smallest(exposure.margin for exposure in known)
+    return margin and Exposure(margin, frozenset[str]().union(*(exposure.needed_hosts for exposure in known)))
+
+
+def dependence_of(exposure: Exposure | None, down: Iterable[int]) -> Dependence:
+    """The form for heartbeats."""
+    if exposure is None:
+        return Dependence(tuple(sorted(down)))
+    margin, hosts = exposure
+    named = tuple(sorted(hosts)) if len(hosts) <= NEEDED_HOSTS_MAX else ()
+    return Dependence(tuple(sorted(down)), margin.hosts, margin.zones, named)
 
 
 def counted_devices(where: Where, homes: Sequence[int], domains: Callable[[int], Sequence[str]]) -> list[int]:

@@ -8,8 +8,10 @@ from app.core.cluster import ClusterState
 from app.core.errors import CommandRefused
 from app.core.placement.cluster_map import IN, NodeHealth, NodeReport, Profile, RedundancyCounts
 from app.core.placement.database_report import SYNCED, UNKNOWN, UNREACHABLE, UP, DatabaseMember, ShardReport
+from app.core.placement.dependence import Dependence
 from app.core.placement.upload_room import can_store
 from app.services.cluster.availability import drives_of, upload_devices
+from app.services.cluster.catch_up import compared_counts, down_devices
 from app.services.cluster.redundancy_levels import has_unreachable_group, sum_ledgers
 from app.services.cluster.rollout import Releases
 from app.services.cluster.shard_status import shards_of_cluster
@@ -20,7 +22,7 @@ _ZONE: Final = "zone="
 
 
 class StopObstacle(NamedTuple):
-    """A reason not to stop. `is_inherent`: it would remain if every node were healthy, so waiting does not help."""
+    """A reason not to stop. `is_inherent`: it would remain if every node were up, so waiting does not help."""
 
     component: str
     message: str
@@ -156,35 +158,45 @@ class StopCheck:
         remaining = {
             number for number in hosts.keys() - leaving if drives[number].up and hosts[number] in self.confirmed
         }
-        inside = {number for number in hosts if placement.devices[number].state == IN}
-        up, writable = upload_devices(placement, drives)
-        reports = [one.report for name, one in self.health.items() if one.up and one.report and name in hosts.values()]
         if placement.previous is not None:
             yield StopObstacle("data", "data is being moved; `zapfs admin cluster status` shows the progress")
+        # The comparisons have not counted on the devices that are down, but on all others.
+        lost = running | {hosts[number] for number in hosts.keys() - remaining - down_devices(placement, self.health)}
         for profile in placement.profiles_in_use():  # a count of zero may be older than the profile's objects
-            name, ledgers = profile.storage_class, [one.ledger.get(str(profile.number)) for one in reports]
-            counts = sum_ledgers(placement, profile, [one for one in ledgers if one])
-            is_in_force = profile.number in placement.classes.values()
-            if None in ledgers or counts.unswept or any(one.epoch != placement.current.epoch for one in reports):
+            name, ledgers = profile.storage_class, compared_counts(placement, self.health, profile)
+            if ledgers is None:
                 yield StopObstacle("data", "the fragments are still being compared")
             if has_unreachable_group(placement, profile, placement.devices.keys() - remaining):
                 is_inherent = has_unreachable_group(placement, profile, leaving)
                 yield StopObstacle("data", f"objects of {name} would be unreadable", is_inherent)
-            elif (counts.reduced or counts.critical) and not self._is_within_margin(counts, running):
-                yield StopObstacle("data", f"objects of {name} are still being repaired, and could become unreadable")
-            if (
-                is_in_force
-                and not self._can_store(profile, up & remaining, writable & remaining)
-                and self._can_store(profile, up, writable)
-            ):
-                is_inherent = not self._can_store(profile, inside - leaving, inside - leaving)
-                yield StopObstacle(
-                    "data", f"too few hosts or devices would remain to store objects of {name}", is_inherent
-                )
+            elif not all(self._survives(profile, counts, lost) for counts in ledgers or ()):
+                text = f"objects of {name} are still being repaired, and could become unreadable"
+                yield StopObstacle("data", f"{text}; `zapfs admin check` shows what the repair needs")
+            if profile.number in placement.classes.values():
+                yield from self._uploads(profile, leaving, remaining)
 
-    def _is_within_margin(self, counts: RedundancyCounts, hosts: Set[str]) -> bool:
-        zones = {self.state.placement.nodes[host].zone for host in hosts}
-        return len(hosts) <= (counts.hosts_survived or 0) or len(zones) <= (counts.zones_survived or 0)
+    def _survives(self, profile: Profile, counts: RedundancyCounts, hosts: Set[str]) -> bool:
+        """Whether the incomplete chunks that one file host has counted stay readable without these hosts."""
+        placement, dependence = self.state.placement, counts.dependence
+        if dependence is None:  # release 0.6.0 reports only the smallest margin
+            if not (counts.reduced or counts.critical):
+                return True
+            known = sum_ledgers(placement, profile, [counts])
+            dependence = Dependence((), known.hosts_survived or 0, known.zones_survived)
+        return dependence.survives(hosts, {placement.nodes[host].zone for host in hosts})
+
+    def _uploads(self, profile: Profile, leaving: Set[int], remaining: Set[int]) -> Iterator[StopObstacle]:
+        """Uploads that already fail are no obstacle. Waiting does not empty a full device."""
+        placement = self.state.placement
+        up, writable = upload_devices(placement, drives_of(placement, self.health))
+        if not self._can_store(profile, up, writable) or self._can_store(profile, up & remaining, writable & remaining):
+            return
+        staying = {number for number, device in placement.devices.items() if device.state == IN} - leaving
+        with_room = staying - (up - writable)
+        is_inherent = not self._can_store(profile, staying, with_room)
+        lacking = " with free space" if is_inherent and self._can_store(profile, staying, staying) else ""
+        text = f"too few hosts or devices{lacking} would remain to store objects of {profile.storage_class}"
+        yield StopObstacle("data", text, is_inherent)
 
     def _can_store(self, profile: Profile, up: Set[int], with_room: Set[int]) -> bool:
         """Whether these devices accept uploads, without all copies of a new object being on one host."""

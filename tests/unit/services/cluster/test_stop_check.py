@@ -95,7 +95,7 @@ def test_incomplete_chunks_must_survive_the_stop(cluster, counts, is_ok):
 def test_single_copies_full_disks_and_moves_are_obstacles(cluster):
     report = cluster.nodes["file-2"].report
     cluster.send_heartbeat(replace(report, devices=tuple(replace(one, bytes_free=0) for one in report.devices)))
-    assert obstacles(cluster, "file-1") == {("data", False)}
+    assert obstacles(cluster, "file-1") == {("data", True)}  # waiting frees no space
     cluster.settle()
     cluster.changes.put_profile("ONEZONE_IA", {"copies": 1})
     cluster.settle()
