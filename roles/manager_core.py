@@ -25,7 +25,6 @@ from app.core.errors import StoreError
 from app.core.limits import LOG_FLUSH_SECONDS
 from app.operations.clock import new_id, now_ms
 from app.operations.node.data_dir import CannotStart, InvalidSetting
-from app.ports.cluster import ReplicatedLog
 from app.runtime import process
 from app.runtime.process import silence_grpc
 from app.runtime.telemetry.log import Log
@@ -43,6 +42,7 @@ from roles.node.gateway_urls import manager_admin_url
 from roles.node.inherited_config import InheritedConfig, change_working_directory
 
 COMMAND_CODEC: Final = CommandCodec(state_file.encode_command, state_file.decode_command, state_machine.decode_result)
+_RESIGN_SECONDS: Final = 1.0  # a transfer takes one round of votes
 _STOP_SECONDS: Final = 1.0  # clients resume streams at another manager; only running calls are waited for
 _STEP_SECONDS: Final = 1.0
 
@@ -56,7 +56,7 @@ class ManagerCore:
         self.log = log
         self.member = manager_bootstrap.own_member(config.settings)
         self.machine = ControlStateMachine(self._halt)
-        self.raft: ReplicatedLog = self._opened()
+        self.raft = self._opened()
         self.heartbeats = HeartbeatRegistry(now_ms, monotonic, lambda: self.machine.state().placement)
         self.authority = ControlPlane(self.raft, self.machine, COMMAND_CODEC, new_id)
         self._silence = SilentNodeMonitor(
@@ -68,7 +68,7 @@ class ManagerCore:
         )
         self._ending = threading.Event()
 
-    def _opened(self) -> ReplicatedLog:
+    def _opened(self) -> RaftLog:
         raft_config = manager_bootstrap.raft_config(self.config.settings, self.member)
         try:
             return RaftLog(RaftNode(raft_config, self.machine, os.urandom, self.machine.destroyed_keys))
@@ -106,6 +106,10 @@ class ManagerCore:
             with suppress(TimeoutError):  # wakes up every second, which shows the front process that it does not hang
                 await asyncio.wait_for(stop.wait(), _STEP_SECONDS)
         self._ending.set()
+        try:
+            await asyncio.to_thread(self.raft.resign, _RESIGN_SECONDS)
+        except StoreError as error:
+            self.log.write("info", "leadership not transferred", reason=str(error))
         await server.stop(_STOP_SECONDS)
         service.close()
         if calls := asyncio.all_tasks() - {asyncio.current_task()}:  # gRPC prints a traceback if the loop cancels one

@@ -143,6 +143,8 @@ class ManagedMachines:
                 self._nodes.stop_check,
                 self._cluster.remove_manager,
                 self._cluster.add_manager,
+                monotonic,
+                lambda text: self._running.log.write("warning", "rolling restart stopped waiting", reason=text),
             )
         )
         machines = MachineStatus(lambda: replace(self._last_view(), probed=status.probed()), status, now_ms)

@@ -8,6 +8,7 @@ import json
 import threading
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final, NoReturn
 
 from app.adapters.cluster import state_file
@@ -182,6 +183,13 @@ class RaftLog:
     def close(self) -> None:
         """See ReplicatedLog."""
         self._node.close()
+
+    def resign(self, timeout_s: float) -> None:
+        """Before a stop: pass the leadership on, so that the others need no election timeout. Raises StoreError."""
+        status = self._node.status()
+        if status.leader_id == status.node_id and any(peer.connected for peer in status.peers):
+            with suppress(cluster.NotLeader):  # that is the purpose
+                self._transfer_leadership(timeout_s)
 
     def _transfer_leadership(self, timeout_s: float) -> None:
         try:

@@ -37,7 +37,14 @@ from app.core.cluster.machines import (
 )
 from app.core.cluster.state import FORMATS
 from app.core.errors import CommandRefused, Unavailable
-from app.core.placement.cluster_map import DeviceReport, NodeHealth, NodeRelease, NodeReport, RedundancyCounts
+from app.core.placement.cluster_map import (
+    DeviceReport,
+    HealingProgress,
+    NodeHealth,
+    NodeRelease,
+    NodeReport,
+    RedundancyCounts,
+)
 from app.core.placement.database_report import GALERA, SYNCED, UNREACHABLE, DatabaseMember, DatabaseReport
 from app.core.placement.machine_check import BlockedPorts, MachineCheck
 from app.operations.clock import now_ms
@@ -102,9 +109,13 @@ class SimulatedCluster(ZonedState):
         self._addresses = count(2)
         commands = credentials.command_submitter(self, ClockAndIds(self.now_ms, lambda: os.urandom(16)))
         self.changes = ClusterChanges(commands, self)
-        deps = CoordinatorDeps(
-            commands, self.changes, self.view, self.stop_check, self._remove_manager, self._put_manager
-        )
+        self.logged: list[str] = []
+        self.counts = RedundancyCounts()  # that every file host reports, with `fragments` on each device and `work`
+        self.fragments = 0
+        self.work: tuple[HealingProgress, ...] = ()
+        managers = self._remove_manager, self._put_manager
+        clock, warn = (lambda: self.clock_ms / 1000), self.logged.append
+        deps = CoordinatorDeps(commands, self.changes, self.view, self.stop_check, *managers, clock, warn)
         self.coordinator = MachineCoordinator(deps)
         self.admission = Admission(commands, self.view, self.stop_check, RELEASE, self._probe_from)
         self.joins: list[tuple] = []
@@ -286,14 +297,14 @@ class SimulatedCluster(ZonedState):
                 self._beat(replace(report, s3_url=f"http://{report.address}", database="zapfs", machine=check))
             if record.file_host in self.placement.nodes:
                 devices = tuple(
-                    DeviceReport(number, "up", _SIZE, _SIZE, 0)
+                    DeviceReport(number, "up", _SIZE, _SIZE, self.fragments)
                     for number, device in self.placement.devices.items()
                     if device.device_id in machine.device_ids
                 )
-                ledger = {str(number): RedundancyCounts() for number in self.placement.profiles}
+                ledger = {str(number): self.counts for number in self.placement.profiles}
                 epoch = self.placement.current.epoch
                 report = NodeReport(record.file_host, "file", 1, epoch, record.at(BLOB_PORT), devices, ledger)
-                self._beat(replace(report, machine=check))
+                self._beat(replace(report, machine=check, work=self.work))
 
     def _check(self, machine: SimulatedMachine) -> MachineCheck | None:
         if not machine.makes_checks:

@@ -28,6 +28,7 @@ from app.core.placement.cluster_map import DRAINING, IN, OUT, STANDARD, WAITING,
 from app.core.placement.database_report import UNREACHABLE
 from app.core.placement.group_assignment import host_losses_survived
 from app.ports.cluster import ManagerNode
+from app.services.cluster.catch_up import RESTART_WAIT_SECONDS_MAX, RestartWait
 from app.services.cluster.changes import ClusterChanges, DeviceChanges, DeviceSelection
 from app.services.cluster.last_copies import NOT_SWEPT, risk_of_loss, working_devices
 from app.services.cluster.long_outages import weak_objects
@@ -39,11 +40,13 @@ from app.services.cluster.stop_check import StopCheck
 from app.services.context import CommandSubmitter
 
 _HOSTS_FOR_REDUNDANCY: Final = 3  # two copies on two hosts would make every write depend on both
+_NOTICE_SECONDS: Final = 10  # for which the roster says that a wait was given up; commands poll every 2 s
 
 
 @dataclass(frozen=True, slots=True)
 class CoordinatorDeps:
-    """What the coordinator uses. `stop_check` waits for new heartbeats. Changes of managers may be repeated."""
+    """What the coordinator uses. `stop_check` waits for new heartbeats. Changes of managers may be repeated.
+    `warn` logs a text."""
 
     commands: CommandSubmitter
     changes: ClusterChanges
@@ -51,6 +54,8 @@ class CoordinatorDeps:
     stop_check: Callable[[], StopCheck]
     remove_manager: Callable[[str], object]
     put_manager: Callable[[ManagerNode], object]
+    monotonic: Callable[[], float]
+    warn: Callable[[str], object]
 
 
 class _Waiting(Exception):
@@ -62,6 +67,7 @@ class MachineCoordinator:
 
     def __init__(self, deps: CoordinatorDeps) -> None:
         self._deps = deps
+        self._catch_up: tuple[int, RestartWait] | None = None  # with the number of its turn
 
     # --- requests of an operator
 
@@ -268,7 +274,10 @@ class MachineCoordinator:
         roster = view.roster
         restarts = roster.restarts
         if machine := roster.named(restarts.turn):
-            return _end_turn(view, machine)
+            ended = _end_turn(view, machine)
+            if restarts.is_whole_turn and view.devices_of(machine):
+                self._require_caught_up(view, machine)
+            return ended
         may_keep_place = view.state.all_nodes_read(SHARED_SETTINGS)
         if outdated := [one for one in view.outdated_gateways() if may_keep_place or one.name not in restarts.queue]:
             machine = outdated[0]
@@ -285,6 +294,23 @@ class MachineCoordinator:
         else:
             return None
         return replace(roster, restarts=replace(restarts, turn=machine.name, turn_number=restarts.turn_number + 1))
+
+    def _require_caught_up(self, view: MachinesView, machine: Machine) -> None:
+        """The turn lasts until then, so a new leader knows what to wait for. It starts the time limit again."""
+        turn = view.roster.restarts.turn_number
+        if self._catch_up is None or self._catch_up[0] != turn:
+            self._catch_up = turn, RestartWait(machine.file_host, self._deps.monotonic)
+        wait, limit = self._catch_up[1], f"{RESTART_WAIT_SECONDS_MAX // 60} minutes"
+        reason = wait.obstacle(view.state.placement, view.health)
+        if not reason:
+            return
+        if wait.waited_s < RESTART_WAIT_SECONDS_MAX:
+            raise _Waiting(f"waiting at most {limit} for {machine.name} to catch up: {reason}")
+        notice = f"{machine.name} has not caught up in {limit}, so the restarts continue without that: {reason}"
+        if notice not in view.roster.waiting_for:
+            self._deps.warn(notice)
+        if wait.waited_s < RESTART_WAIT_SECONDS_MAX + _NOTICE_SECONDS:
+            raise _Waiting(notice)
 
     def _require_stoppable(self, name: str, *, allow_downtime: bool) -> None:
         for obstacle in self._deps.stop_check().obstacles([name]):
