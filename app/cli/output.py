@@ -282,10 +282,10 @@ def format_conversion(row: Row) -> str:
 
 def format_profile_change(response: Row | None) -> list[str]:
     """The result of `cluster profile`."""
-    if response is None:
-        return ["cluster profile: done"]
-    if response.get("dry_run"):
+    if response and response.get("dry_run"):
         return format_rehearsal(response)
+    if not response or "conversion" not in response:
+        return ["cluster profile: done"]
     return ["existing objects are being converted; `zapfs admin cluster status` shows the progress"]
 
 
@@ -559,7 +559,8 @@ def format_rehearsal(response: Row) -> list[str]:
     lines = [
         "dry run: nothing was changed. The change would have these effects:",
         *changed,
-        f"moves   about {format_size(space['bytes_to_move'])}",
+        f"moves   about {format_size(space['bytes_to_move'])}"
+        + (f", of which {format_size(rebuilt)} must be rebuilt" if (rebuilt := space.get("bytes_to_rebuild")) else ""),
         f"used    {space['filled_percent']} % now, {space['filled_percent_after']} % afterwards",
         *_capacity_change(space),
         *(f"note: {line}" for line in response["effects"] if line != shown_as_harm),

@@ -236,16 +236,21 @@ def _profile_endpoint(changes: ClusterChanges, rehearsal: Rehearsal) -> Endpoint
         if request.body.dry_run:
             return UntypedResponse(rehearsal.profile(storage_class, options))
         conversion = changes.put_profile(storage_class, options)
-        return None if conversion is None else UntypedResponse({"conversion": asdict(conversion)})
+        warnings = {"warnings": changes.profile_warnings(storage_class)}
+        if conversion is not None:
+            return UntypedResponse({"conversion": asdict(conversion), **warnings})
+        return UntypedResponse(warnings) if request.query.get("warnings") == "true" else None  # programs expect 204
 
     return Endpoint(
         "PUT",
         "/cluster/profiles/{storage_class}",
         "PutProfile",
-        "Set how objects of a storage class are stored. With `convert` or `dry_run`, the response is 200 with JSON.",
+        "Set how objects of a storage class are stored. With `convert`, `dry_run` or `warnings`, the response is 200 "
+        "with JSON, whose `warnings` say if the profile stops uploads or does not survive the loss of a host.",
         put,
         SYSTEM_SCOPE,
         body=ProfileShape,
+        query={"warnings": "true: respond with the warnings about the profile instead of with 204."},
     )
 
 

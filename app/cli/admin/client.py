@@ -368,7 +368,11 @@ def _send_command(client: AdminClient, command: AdminCommand, given: argparse.Na
         response = json.loads(text) if text else None
     else:
         content = None if command.content is None else command.content(chosen)
+        if command.warns_first and content is not None and not content.get("dry_run"):
+            _print_warnings(_dry_run(client, command.method, target, content))
         response = client.request_all_pages(command.method, target, content)
+        if command.shows_warnings and not chosen.get("dry_run"):
+            _print_warnings(response)
         for warning in policy_warnings(content):
             print_error(f"warning: {warning}")
     if not chosen.get("detach"):
@@ -380,6 +384,22 @@ def _send_command(client: AdminClient, command: AdminCommand, given: argparse.Na
         for warning in command.warnings(client.request, chosen):
             print_error(f"warning: {warning}")
     return response
+
+
+def _dry_run(client: AdminClient, method: str, target: str, content: Mapping[str, Any]) -> Any:
+    """None after a refusal, because only the change itself decides that. Raises ServerUnavailable."""
+    try:
+        return client.request(method, target, {**content, "dry_run": True})
+    except ServerUnavailable:
+        raise
+    except RequestRefused:
+        return None
+
+
+def _print_warnings(response: Mapping[str, Any] | None) -> None:
+    """Releases before 0.7.0 send none."""
+    for warning in (response or {}).get("warnings", ()):
+        print_error(f"warning: {warning}")
 
 
 def final_response(client: AdminClient, command: AdminCommand, response: Any) -> Any:

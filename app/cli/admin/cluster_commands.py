@@ -1,16 +1,14 @@
 """The commands of `zapfs admin cluster` and `zapfs admin disk`."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
 from app.cli import output
 from app.cli.admin.layout_progress import conversion_outcome, drain_outcome
-from app.cli.admin.spec import AdminCommand, Arguments, RequestBody, SendRequest
+from app.cli.admin.spec import AdminCommand, Arguments, RequestBody
 from app.cli.output import ProgressOf, parse_size
-from app.core.health import codes
-from app.core.health.verdict import Verdict
 
 _CLUSTER: Final = "/v1/cluster"
 _HELPS: Final = {
@@ -51,16 +49,6 @@ def _profile(given: Arguments) -> RequestBody:
     return content | _flags(given, "convert", "force", "dry_run")
 
 
-def _profile_shortfalls(send: SendRequest, given: Arguments) -> Iterator[str]:
-    """A cluster accepts a profile for which it has too few devices, because they may be added afterwards."""
-    status = {} if given.get("dry_run") else send("GET", _CLUSTER, None)
-    if "health" not in status:  # also in releases before 0.4.0
-        return
-    for one in Verdict.from_json(status["health"]).conditions:
-        if one.code == codes.LAYOUT_DEGRADED.code and one.message.startswith(f"{given['storage_class']} ("):
-            yield f"{one.message}. Next step: {one.remedy}"
-
-
 def _healing(given: Arguments) -> RequestBody:
     content: dict[str, Any] = {}
     if given.get("rate"):
@@ -87,6 +75,7 @@ def _device_command(verb: str, text: str, *options: str, settled: ProgressOf | N
         output.format_device_changes,
         settled=settled,
         outcome=drain_outcome,
+        warns_first=verb == "add",
         helps=_HELPS,
     )
 
@@ -138,6 +127,7 @@ CLUSTER_COMMANDS: Final[Mapping[str, AdminCommand]] = {
         output.format_device_changes,
         settled=output.transition_progress,
         outcome=drain_outcome,
+        warns_first=True,
         helps=_HELPS,
     ),
     "cancel-change": AdminCommand(
@@ -165,14 +155,14 @@ CLUSTER_COMMANDS: Final[Mapping[str, AdminCommand]] = {
     "profile": AdminCommand(
         "set the redundancy of a storage class for new objects, or with --convert for all",
         "PUT",
-        f"{_CLUSTER}/profiles/{{storage_class}}",
+        f"{_CLUSTER}/profiles/{{storage_class}}?warnings=true",
         ("storage_class", "redundancy"),
         ("compression", "inline", "number", "convert!", "force!", "dry_run!"),  # --inline-bytes is a setting
         _profile,
         output.format_profile_change,
         settled=lambda _: None,
         outcome=conversion_outcome,
-        warnings=_profile_shortfalls,
+        shows_warnings=True,
         helps={
             **_HELPS,
             "force": "start even if the data would fill a device",
@@ -275,6 +265,7 @@ DISK_COMMANDS: Final[Mapping[str, AdminCommand]] = {
         ("dry_run!",),
         _absolute,
         output.format_disks,
+        warns_first=True,
     ),
     "replace": AdminCommand(
         "use the new disk at a path, and rebuild the old disk's data from the other disks",
@@ -284,6 +275,7 @@ DISK_COMMANDS: Final[Mapping[str, AdminCommand]] = {
         ("lost!", "dry_run!"),
         _disk,
         output.format_disks,
+        warns_first=True,
     ),
     "remove": AdminCommand(
         "move all data off a disk, then stop using it",

@@ -30,7 +30,7 @@ def drain_outcome(send: SendRequest, response: Any) -> ProgressReport:
 
 def conversion_outcome(send: SendRequest, response: Any) -> ProgressReport:
     """Done when every object is converted."""
-    if response is None:
+    if not response or "conversion" not in response:
         return None
     status, name = send("GET", "/v1/cluster", None), response["conversion"]["storage_class"]
     now = next((one for one in status["conversions"] if one["storage_class"] == name), response["conversion"])

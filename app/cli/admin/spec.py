@@ -59,6 +59,8 @@ class AdminCommand:
     - `check`: raises ValueError for arguments that do not go together.
     - `warnings`: about a change that has succeeded. It may raise RequestRefused, which is ignored: no gateway may be
       up, and the caller may lack the permission.
+    - `warns_first`: a dry run precedes the change, and its `warnings` are printed.
+    - `shows_warnings`: the `warnings` of the response are printed.
     - `failure`: why the response, which is printed anyway, means exit code 1; "" for success.
     - `pending`: for a response that is not final, the path to poll for the final one; otherwise "".
     - `progress`: a line about a pending response of a job. With it, polling survives a restart of the server.
@@ -85,6 +87,8 @@ class AdminCommand:
     outcome: Callable[[SendRequest, Any], ProgressReport] = lambda _send, _response: None
     check: Callable[[Arguments], object] = lambda _: None
     warnings: Callable[[SendRequest, Arguments], Iterable[str]] = lambda _send, _given: ()
+    warns_first: bool = False
+    shows_warnings: bool = False
     failure: Callable[[Any], str] = lambda _: ""
     pending: Callable[[Any], str] = lambda _: ""
     progress: Callable[[Any], str] | None = None

@@ -25,6 +25,7 @@ from app.operations.clock import now_ms
 from app.operations.node import credentials
 from app.operations.node.data_dir import DataDir
 from app.operations.node.node_directory import NodeDirectory, NodeRecord
+from app.operations.storage.disk_paths import disk_size
 from app.runtime.durable_files import delete_durably, make_directory, write_durably
 from roles.node import tls
 
@@ -90,8 +91,10 @@ def found_cluster(settings: Settings, name: str, address: str, server: Path | No
     )
 
 
-def join_cluster(settings: Settings, token: TokenText, name: str, address: str, patience_s: float) -> None:
-    """Raises CannotStart, OSError."""
+def join_cluster(
+    settings: Settings, token: TokenText, name: str, address: str, patience_s: float, *, is_dry_run: bool = False
+) -> None:
+    """Join the cluster, or with `is_dry_run` only make the checks. Raises CannotStart, OSError."""
     key_file = NodeDirectory(settings.data_dir).key_file
     private_key = key_file.read_bytes() if key_file.exists() else os.urandom(32)
     public_key = joining.public_key_of(private_key)
@@ -101,9 +104,12 @@ def join_cluster(settings: Settings, token: TokenText, name: str, address: str, 
     client = JoinClient(token, private_key, patience_s)
     client.check(request)
     mariadb = programs.installed_version() if token.is_full else ""
+    probe = replace(request, mariadb=mariadb, device_bytes=tuple(disk_size(Path(path)) for path in settings.devices))
     with port_check.listening(settings, address, is_full=token.is_full):
-        peers = client.probe_ports(replace(request, s3_port=port_check.s3_port(settings, address), mariadb=mariadb))
+        peers = client.probe_ports(replace(probe, s3_port=port_check.s3_port(settings, address)))
     checks.refuse(port_check.connection_problems(address, peers))
+    if is_dry_run:
+        return
     directory = _create_directory(settings)
     write_durably(key_file, private_key)
     grant = client.join(request)

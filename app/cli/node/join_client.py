@@ -73,8 +73,12 @@ class JoinClient:
         )
 
     def probe_ports(self, request: JoinRequest) -> tuple[JoinPeer, ...]:
-        """Let all machines that are up connect to this one, which must listen on its ports. Changes nothing."""
-        return self.join(replace(request, is_dry_run=True, is_listening=True)).peers
+        """Let all machines that are up connect to this one, which must listen on its ports, and print the warnings
+        about its join. Changes nothing."""
+        grant = self.join(replace(request, is_dry_run=True, is_listening=True))
+        for warning in grant.warnings:
+            print_error(f"warning: {warning}")
+        return grant.peers
 
     def join(self, request: JoinRequest) -> JoinGrant:
         """It may be repeated with the same key."""

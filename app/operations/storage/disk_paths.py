@@ -1,5 +1,6 @@
 """Validates the directories that are to become disks of a server."""
 
+import os
 from collections.abc import Sequence
 from contextlib import suppress
 from itertools import combinations
@@ -38,6 +39,12 @@ def check_new_disks(new: Sequence[Path], known: Sequence[Path], fstab: Path | No
                 f"{path} is on the root file system, but {elsewhere[0]} is on a separate one. Mount the intended disk "
                 f"at {path}"
             )
+
+
+def disk_size(path: Path) -> int:
+    """The bytes of the file system on which a directory is, or would be created. Raises OSError."""
+    space = os.statvfs(nearest_existing(path))
+    return space.f_blocks * space.f_frsize
 
 
 def candidates(known: Sequence[Path], mounts: Path = MOUNTS) -> list[Path]:

@@ -53,6 +53,8 @@ from app.services.cluster.moves import (
     require_space,
     settled,
 )
+from app.services.cluster.profile_shortfalls import profile_shortfall
+from app.services.cluster.space_warnings import space_warning
 from app.services.cluster.zone_status import has_shared_zones, n_zones
 from app.services.context import CommandSubmitter
 
@@ -255,6 +257,13 @@ class ClusterChanges:
         self._commands.submit(partial(PutConversion, conversion=conversion))
         return conversion
 
+    def profile_warnings(self, storage_class: str) -> list[str]:
+        """What the devices of a cluster lack for the profile of this storage class, with the next step."""
+        placement = self._placement()
+        profile = placement.profile_for(storage_class)
+        shortfall = profile_shortfall(placement, profile) if profile and self._wide else ""
+        return [f"{shortfall}. Next step: {codes.LAYOUT_DEGRADED.remedy}"] if shortfall else []
+
     def heal(self, kind: str, options: Mapping[str, Any]) -> HealSettings:
         """Change the settings of one kind of healing; returns all of them. `options`, all optional: `rate` (bytes a
         second of each host, 0 = as in its settings file), `paused`, `days`, and `now`, which starts a new scrub
@@ -284,10 +293,11 @@ class ClusterChanges:
         disks = devices_in(self._placement())
         if not self._wide and (profile := profile_after_change(before, disks, self._compression)):
             self._commands.submit(partial(PutProfile, profile=profile))
-        after = settled(self._placement())
-        fill = Capacity(before, self._heartbeats.health()).overflow(after)
+        after, health = settled(self._placement()), self._heartbeats.health()
+        fill = Capacity(before, health).overflow(after)
         overflow = [overflow_text(after, fill, {})] if fill else []
-        return {**numbers, "effects": [*change_effects(before, after), *_weakened_profiles(before, after), *overflow]}
+        effects = [*change_effects(before, after), *_weakened_profiles(before, after), *overflow]
+        return {**numbers, "effects": list(filter(None, [space_warning(before, after, health, {}).text, *effects]))}
 
     def _require_space(self, change: Command, converted: str = "") -> None:
         require_space(self._commands.cluster.state(), self._heartbeats.health(), change, {}, converted)

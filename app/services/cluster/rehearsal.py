@@ -3,7 +3,7 @@
 The change is made in a copy of the control state, by the same code and with the same refusals.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence, Set
 from itertools import count
 from typing import Any
 
@@ -15,7 +15,6 @@ from app.core.placement.cluster_map import (
     NO_COMPRESSION,
     STANDARD,
     Device,
-    DeviceReport,
     Placement,
     Profile,
 )
@@ -27,16 +26,18 @@ from app.core.placement.shared_disks import physical_losses_survived
 from app.core.placement.zones import zone_losses_survived
 from app.ports.cluster import Cluster, HeartbeatClient
 from app.ports.storage import DeviceHealth, DiskDirectories, PreparedDisk
-from app.services.cluster.admin import n_hosts, quorum_shortfall
+from app.services.cluster.admin import n_hosts
 from app.services.cluster.changes import ClusterChanges, change_effects
 from app.services.cluster.disks import DiskChanges, ReadCopies
-from app.services.cluster.last_copies import harm_of_loss, is_given_up, risk_of_loss
+from app.services.cluster.last_copies import harm_of_loss, is_given_up, risk_of_loss, working_devices
 from app.services.cluster.moves import (
     DiskPaths,
     device_name,
     overflow_text,
     settled,
 )
+from app.services.cluster.profile_shortfalls import quorum_shortfall
+from app.services.cluster.space_warnings import space_warning
 from app.services.context import CommandSubmitter
 
 JsonObject = dict[str, Any]
@@ -46,6 +47,7 @@ class Rehearsal:
     """Makes changes in a copy. Each response has what the change itself would return, and:
 
     - `effects`: what gets worse, in lines for display.
+    - `warnings`: those of the effects that a command shows before it makes the change.
     - `redundancy`: a row for new objects of each storage class, and for the stored objects of each profile: `kept_as`
       and how many hosts or disks may fail at once, now and after the change.
     - `space`: bytes that move or are made again, and how full the devices are, now and then.
@@ -77,12 +79,13 @@ class Rehearsal:
     def profile(self, storage_class: str, options: Mapping[str, Any]) -> JsonObject:
         """A change of a profile; see ClusterChanges.put_profile."""
         copy = _Copy(self._commands.cluster)
-        converts = self._changes_of(copy).put_profile(storage_class, options) is not None
+        changes = self._changes_of(copy)
+        converts = changes.put_profile(storage_class, options) is not None
         result = self._compare(copy, {}, storage_class, storage_class if converts else "")
         after = copy.state().placement
         if self._wide and (shortfall := quorum_shortfall(after, after.profiles[after.classes[storage_class]])):
             result["effects"].append(shortfall)
-        return result
+        return result | {"warnings": changes.profile_warnings(storage_class)}
 
     def disks(
         self,
@@ -105,21 +108,19 @@ class Rehearsal:
         self, copy: "_Copy", paths: DiskPaths, storage_class: str = STANDARD, converted: str = ""
     ) -> JsonObject:
         before, after = self._commands.cluster.state().placement, settled(copy.state().placement)
-        reports = {
-            each.number: each for one in self._heartbeats.health().values() if one.report for each in one.report.devices
-        }
         capacity = Capacity(before, self._heartbeats.health())
         fills = capacity.projected(after, converted)
         most = fullest(fills)
-        space = _space(before, after, reports) | capacity.summary(storage_class)
-        space["bytes_usable_after"] = capacity.usable_bytes(after, {}, storage_class)
-        space["bytes_usable_free_after"] = capacity.usable_bytes(after, fills, storage_class)
+        space = _space(before, after, capacity, working_devices(self._heartbeats.health()))
+        space |= capacity.summary(storage_class)
+        space |= {f"{name}_after": size for name, size in capacity.prediction(after, storage_class, converted).items()}
         space["fullest_percent_after"] = most.percent if most else 0
         space["fullest_name_after"] = device_name(after.devices[most.number], paths) if most else ""
         if converted:
             used = sum(one.used for one in fills.values())
             space |= {"bytes_to_move": used, "filled_percent_after": used * 100 // max(1, space["bytes_total_after"])}
-        effects = change_effects(before, after)
+        warnings = list(filter(None, [space_warning(before, after, self._heartbeats.health(), paths).text]))
+        effects = [*warnings, *change_effects(before, after)]
         if fill := capacity.overflow(after, converted):
             effects.append(overflow_text(after, fill, paths))
         harms = harm_of_loss(before, self._heartbeats.health(), _given_up(before, after))
@@ -137,6 +138,7 @@ class Rehearsal:
         return {
             "dry_run": True,
             "effects": effects,
+            "warnings": warnings,
             "risk_of_loss": risk,
             "harm": [one._replace(allowed=True).to_json() for one in harms],
             "redundancy": self._by_physical_disks(
@@ -263,15 +265,15 @@ def _moved_ratio(before: Placement, after: Placement) -> float:
     return max(ratios)
 
 
-def _space(before: Placement, after: Placement, reports: Mapping[int, DeviceReport]) -> JsonObject:
-    """By the last reports of the devices. The bytes that move are an estimate: each device gets data in proportion to
-    its size."""
-    used = {number: one.bytes_total - one.bytes_free for number, one in reports.items()}
-    size = {number: one.capacity_bytes for number, one in after.devices.items()}
-    size |= {number: one.bytes_total for number, one in reports.items()}
+def _space(before: Placement, after: Placement, capacity: Capacity, working: Set[int]) -> JsonObject:
+    """By the last reports of the devices; a failed one is assumed to hold its share. The bytes that move are an
+    estimate: each device gets data in proportion to its size."""
+    used = {number: one.used for number, one in (capacity.projected(before) | capacity.measured(IN, DRAINING)).items()}
+    size = {number: capacity.size(each, number) for each in (before, after) for number in each.devices}
     serving = [number for number, device in before.devices.items() if device.state in (IN, DRAINING)]
     staying = {number: size[number] for number, one in after.devices.items() if one.state == IN}
     leaving = {n for n, device in before.devices.items() if device.state == IN} - staying.keys()
+    draining = {number for number, device in after.devices.items() if device.state == DRAINING}
     coming = staying.keys() - {n for n, device in before.devices.items() if device.state == IN}
     bytes_used = sum(used.get(number, 0) for number in serving)
     total, total_after = sum(size.get(number, 0) for number in serving), sum(staying.values())
@@ -280,6 +282,7 @@ def _space(before: Placement, after: Placement, reports: Mapping[int, DeviceRepo
         share = round(bytes_used * _moved_ratio(before, after))
     return {
         "bytes_to_move": sum(used.get(number, 0) for number in leaving) + share,
+        "bytes_to_rebuild": sum(used.get(n, 0) for n in leaving if n not in working or n not in draining),
         "bytes_used": bytes_used,
         "bytes_total": total,
         "bytes_total_after": total_after,

@@ -1,17 +1,18 @@
 """Join tokens, and the admission of new and replacement machines."""
 
 import ipaddress
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Final
 
 from app.core.cluster.joins import JoinGrant, JoinRequest, TokenTerms
-from app.core.cluster.machines import ANNOUNCED, NAME_PATTERN, JoinToken, Machine, Roster
+from app.core.cluster.machines import ANNOUNCED, BLOB_PORT, NAME_PATTERN, VOTING_NODES, JoinToken, Machine, Roster
 from app.core.errors import CommandRefused, Unavailable
 from app.core.model import iso_time
-from app.core.placement.cluster_map import IN
+from app.core.placement.cluster_map import IN, Node
 from app.services.cluster.machines.connections import ProbeFrom, check_joiner, why_unable_to_copy
 from app.services.cluster.machines.view import MachinesView, put_roster
+from app.services.cluster.space_warnings import warning_for_disks
 from app.services.cluster.stop_check import StopCheck
 from app.services.context import CommandSubmitter
 
@@ -89,12 +90,13 @@ class Admission:
         return JoinGrant(terms.secrets, replace(roster, tokens=()))
 
     def _check_connections(self, view: MachinesView, roster: Roster, request: JoinRequest) -> JoinGrant:
-        """Compare the versions, and probe the ports. `roster`: as it would be after the join."""
+        """Compare the versions and the usable space, and probe the ports. `roster`: as it would be after the join."""
         joiner = roster.with_key(request.public_key)
         assert joiner is not None
         if reason := why_unable_to_copy(view, request.mariadb, joiner.name):
             raise _invalid(reason)
-        return JoinGrant(peers=tuple(check_joiner(view, joiner, request.s3_port, self._probe_from)))
+        peers = tuple(check_joiner(view, joiner, request.s3_port, self._probe_from))
+        return JoinGrant(peers=peers, warnings=_space_warnings(view, roster, joiner, request.device_bytes))
 
     def _check_token(self, token: JoinToken, terms: TokenTerms, request: JoinRequest, roster: Roster) -> None:
         user = roster.with_key(token.used_by)
@@ -136,6 +138,17 @@ def require_machine(roster: Roster, name: str) -> Machine:
         names = ", ".join(other.name for other in roster.machines)
         raise CommandRefused("NoSuchEntity", f"there is no machine {name}; the machines are: {names}")
     return machine
+
+
+def _space_warnings(view: MachinesView, roster: Roster, joiner: Machine, sizes: Sequence[int]) -> tuple[str, ...]:
+    """The first three machines add redundancy, so they are not expected to add space."""
+    storing = sum(bool(machine.devices) for machine in roster.machines)
+    if not sizes or storing < VOTING_NODES:
+        return ()
+    node = Node(joiner.file_host, joiner.at(BLOB_PORT), joiner.zone, 0)
+    former = [device.number for device in view.devices_of(joiner)]
+    warning = warning_for_disks(replace(view.state, roster=roster), view.health, node, sizes, former)
+    return (warning.text,) if warning.is_reduction or (warning.text and roster.is_spread) else ()
 
 
 def _with_new(roster: Roster, terms: TokenTerms, request: JoinRequest) -> Roster:

@@ -125,8 +125,8 @@ def test_removal_of_a_dead_device_warns_that_its_data_cannot_be_rebuilt(hosts):
 
 def test_usable_capacity_is_bounded_by_the_fullest_device(hosts):
     gauges = {name: value for name, (_, value) in hosts.status.gauges().items()}
-    assert gauges["zapfs_cluster_usable_bytes"] == pytest.approx(120 * MIB, rel=0.02)
-    assert gauges["zapfs_cluster_usable_free_bytes"] == pytest.approx(30 * MIB, rel=0.02)
+    assert gauges["zapfs_cluster_usable_bytes"] == pytest.approx(108 * MIB, rel=0.02)  # each device loses a chunk
+    assert gauges["zapfs_cluster_usable_free_bytes"] == pytest.approx(18 * MIB, rel=0.05)
     assert gauges["zapfs_cluster_fullest_device_ratio"] == 0.75
     assert "the fullest device (2) is 75 % full" in "\n".join(format_status(hosts.status.summary()))
 

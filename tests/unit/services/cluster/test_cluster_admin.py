@@ -751,3 +751,19 @@ def test_next_step_is_to_wait_while_data_only_moves_to_new_devices(rig, level):
     rig.beat(1)
     rig.settle()
     assert "until the repair has finished" in remedy()
+
+
+def test_addition_without_more_usable_space_is_announced_before_it_is_made(rig, monkeypatch):
+    for number in (1, 2, 3):
+        rig.register(number)
+    rig("add", "--waiting")
+    assert not rig.warnings
+    rig.writer.submit(RegisterNode("larger", "file-1", "10.0.0.1:8081", "a", {"e" * 32: TIB}, 1))
+    seen = []
+    monkeypatch.setattr(
+        "app.cli.admin.client.print_error",
+        lambda text: seen.append((text, rig.writer.state().placement.devices[7].state)),
+    )
+    assert "added: 7" in rig("add", "--waiting")
+    ((text, state),) = seen
+    assert (text.startswith("warning: this change adds no usable space: "), state) == (True, "waiting")
