@@ -40,7 +40,7 @@ def build(config: InheritedConfig) -> Application:
     limit_reads(config.settings.worker_budget)
     settings = config.settings
     opened: dict[str, IsolatedDevice] = {}
-    state = _ClusterStateWaiter(running, lambda cluster_id: open_devices(running, cluster_id, opened))
+    state = _ClusterStateWaiter(running, lambda recent: open_devices(running, recent, opened))
     state.step()
     publish_hung_calls(running, opened)
     # A worker that accepted connections before its devices are open would fail requests that the others could serve.
@@ -75,11 +75,12 @@ def build(config: InheritedConfig) -> Application:
 
 
 class _ClusterStateWaiter:
-    """Waits for the control state, calls `begin` once it has a cluster id, and follows it from then on.
+    """Waits for the control state, calls `begin` once it has a cluster id, and follows it from then on. `begin`
+    gets a function that returns a recent state.
 
     Requests read the state again once it is CLUSTER_POLL_SECONDS old, so an idle worker need not poll it."""
 
-    def __init__(self, running: WorkerProcess, begin: Callable[[str], object]) -> None:
+    def __init__(self, running: WorkerProcess, begin: Callable[[Callable[[], ClusterState]], object]) -> None:
         self._running = running
         self._begin = begin
         self._follower: StateFileFollower | None = None
@@ -99,10 +100,9 @@ class _ClusterStateWaiter:
             )
         except Missing:
             return
-        cluster_id = follower.state().cluster_id
-        if cluster_id:
+        if follower.state().cluster_id:
             self._follower = follower
-            self._begin(cluster_id)
+            self._begin(follower.state)
 
     def is_out(self, device_id: str) -> bool:
         """Whether a device is lost or removed, so that no reader would look for new data on it.

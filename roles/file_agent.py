@@ -1,7 +1,7 @@
 """Builds the agent process of a file host: registers the host and its devices, sends heartbeats, and repairs data."""
 
 import os
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sized
 from dataclasses import replace
 from functools import partial
 from time import monotonic
@@ -21,8 +21,10 @@ from app.core.placement.cluster_map import DRAINING, IN, Device, NodeReport, Pla
 from app.core.placement.machine_check import MachineCheck
 from app.operations.clock import new_id, now_ms
 from app.operations.storage import local_devices
+from app.operations.storage.replaced_disks import forget_added
 from app.services.cluster.catch_up import CatchUp
 from app.services.cluster.conditions import disk_down, for_heartbeat
+from app.services.cluster.recent_health import RecentHealth
 from app.services.cluster.succession import SuccessionStep, succession_steps
 from app.services.healing.redundancy import ClusterDeps
 from roles.admin import node_health
@@ -33,7 +35,7 @@ from roles.node.inherited_config import InheritedConfig
 from roles.node.process import Application, WorkerProcess, Wsgi
 from roles.storage import cluster_stores
 from roles.storage.down_disks import down_disk_conditions
-from roles.storage.host_devices import follow_hung_calls, open_devices
+from roles.storage.host_devices import HostDevices, follow_hung_calls, open_devices
 from roles.storage.node_devices import NodeDevices, is_up
 
 _THREADS: Final = 4
@@ -70,6 +72,7 @@ class FileHost:
         self._cluster = cluster
         self._settings = running.config.settings
         self._opened: dict[str, IsolatedDevice] = {}
+        self._paths: HostDevices | None = None
         self._registered: Mapping[str, int] = {}
         self._has_joined = False
         self._serves_as_before = False  # without managers, the registration of an earlier run is enough
@@ -86,11 +89,11 @@ class FileHost:
     def join(self) -> None:
         """Open the devices once the cluster is known, and register them whenever they changed. Raises StoreError while
         they cannot be opened; `readiness` reports why the managers refuse the host."""
-        cluster_id = self._cluster.state().cluster_id
-        if not cluster_id:
+        if not self._cluster.state().cluster_id:
             return
         if not self._healing:
-            open_devices(self._running, cluster_id, self._opened)
+            self._paths = open_devices(self._running, self._cluster.state, self._opened)
+            self._paths.on_removed = lambda path: self._running.offload.call(forget_added, self._settings, path)
             follow_hung_calls(self._running, self._opened)
             self._start_healing()
         placement = self._placement()
@@ -113,7 +116,7 @@ class FileHost:
     def is_registered(self) -> bool:
         """Whether the managers know this host at its address, and all its devices work and are registered."""
         up = self._working_devices()
-        is_complete = len(up) == len(self._settings.devices) and up <= self._registered.keys()
+        is_complete = self._is_every_device(up) and up <= self._registered.keys()
         return is_complete and self._has_joined and self._registered_address() == self._address()
 
     def readiness(self) -> Iterator[Condition]:
@@ -126,7 +129,7 @@ class FileHost:
             yield codes.NOT_JOINED(
                 next((why for one in self._opened.values() if (why := one.health().why)), self._refused)
             )
-        elif not self.devices.is_any_up():
+        elif not (self.devices.is_any_up() or any(one.is_given_up for one in self._opened.values())):
             yield codes.NO_WORKING_DEVICE()
 
     def conditions(self) -> Iterator[Condition]:
@@ -136,7 +139,7 @@ class FileHost:
         yield from self._foreign_conditions()
         yield from self._replaced.conditions
         for device in list(self._opened.values()):
-            if not is_up(device):
+            if not (is_up(device) or device.is_given_up):
                 plain = disk_down(str(device.root), device.health().status, device.health().why)
                 yield replace(self._down_disks.get(device.device_id, plain), subject=plain.subject)
         for one in self._placement().devices.values():
@@ -149,6 +152,9 @@ class FileHost:
     def _working_devices(self) -> set[str]:
         """The IDs of the opened devices that are up."""
         return {device_id for device_id, one in self._opened.items() if is_up(one)}
+
+    def _is_every_device(self, device_ids: Sized) -> bool:
+        return self._paths is not None and len(device_ids) == self._paths.configured
 
     def _registered_address(self) -> str | None:
         """The address at which the managers know this host; None if they do not know it."""
@@ -189,7 +195,7 @@ class FileHost:
         deps = ClusterDeps(
             placement=self._placement,
             own=self.devices.numbers,
-            health=cluster.health,
+            health=RecentHealth(cluster.health, monotonic).health,
             is_placement_confirmed=cluster.is_current,
             submit=cluster.submit,
             repair_queue=local_devices.repair_queue(self._settings),
@@ -219,7 +225,7 @@ class FileHost:
     def _replace_devices(self) -> None:
         """Waits after the start until hosts that stopped at the same time count as down. Raises StoreError."""
         is_settled = monotonic() - self._started_s > limits.HEAL_EPOCH_SETTLE_SECONDS
-        is_complete = self._has_joined and len(self._opened) == len(self._settings.devices)
+        is_complete = self._has_joined and self._is_every_device(self._opened)
         if (
             not self._steps
             and is_settled

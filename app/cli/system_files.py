@@ -66,11 +66,12 @@ def install_file(name: str, target: Path, mode: int = 0o644) -> None:
     write_durably(target, content, mode=mode)
 
 
-def run_program(*command: str) -> None:
-    """Raises CannotStart, OSError."""
+def run_program(*command: str) -> str:
+    """Returns its output. Raises CannotStart, OSError."""
     done = subprocess.run(command, capture_output=True, text=True, check=False)  # noqa: S603 -- the system's programs
     if done.returncode != 0:
         raise CannotStart(f"`{' '.join(command)}` failed: {done.stderr.strip()}")
+    return done.stdout
 
 
 def _reload_profile(profile: Path) -> None:

@@ -211,7 +211,11 @@ class _Absent(Unavailable):
     """The directory responds, but the device is not in it."""
 
 
-_NO_FAULTS: Final = (StillRecovering, Overloaded, _Absent, recovery.DeviceInUse)
+class _GivenUp(Unavailable):
+    """The device is there, but the cluster no longer uses it."""
+
+
+_NO_FAULTS: Final = (StillRecovering, Overloaded, _Absent, _GivenUp, recovery.DeviceInUse)
 
 
 class IsolatedDevice:
@@ -219,7 +223,8 @@ class IsolatedDevice:
 
     `owner`: the cluster id and node id the device is claimed for. `clock`: monotonic seconds. `found_id`: the
     device that the last check found at `root`, "" for none. `checked`: set once the first check has ended.
-    `is_absent`: the last check found another device there, or none, rather than an error.
+    `is_absent`: the last check found another device there, or none, rather than an error. `is_given_up`: while it is
+    set, the checks close the device and leave it closed. They clear it once the disk has been unmounted.
     """
 
     def __init__(self, device_id: str, device: DeviceFiles, owner: tuple[str, str], clock: Callable[[], float]) -> None:
@@ -227,6 +232,7 @@ class IsolatedDevice:
         self.root = device.root
         self.found_id = ""
         self.is_absent = False
+        self.is_given_up = False
         self.times_opened = 0
         self.backing: Backing | None = None
         self.checked = Event()
@@ -409,8 +415,9 @@ class IsolatedDevice:
         except StillRecovering as progress:
             self.is_absent = False
             self._health = DeviceHealth(DEVICE_DOWN, self._health.errors, str(progress), recovering=True)
-        except (_Absent, recovery.DeviceInUse) as error:  # no pause, because the disk has not failed
+        except (_Absent, _GivenUp, recovery.DeviceInUse) as error:  # no pause, because the disk has not failed
             self.is_absent = isinstance(error, _Absent)
+            self.is_given_up &= not self.is_absent
             self._health = DeviceHealth(DEVICE_DOWN, self._health.errors, str(error))
             self._retry_at = 0.0
         except (OSError, StoreError) as error:
@@ -519,7 +526,10 @@ class IsolatedDevice:
     def _check_and_open(self) -> None:
         """Raises OSError, StoreError."""
         try:
-            if self._check():
+            is_open = self._check()
+            if self.is_given_up:
+                raise _GivenUp(f"{self.root} is no longer used, and can be unmounted")
+            if is_open:
                 return
         except (OSError, StoreError) as error:
             self._release(str(error))

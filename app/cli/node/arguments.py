@@ -14,6 +14,7 @@ DEFAULT_CONFIG: Final = Path("/etc/zapfs/node.toml")
 _RECORD: Final = "node.json"
 _SERVER_MARKER: Final = "zapfs.json"
 _MEMBER_VERBS: Final = ("members", "continue-without")
+_DRY_RUN_HELP: Final = "only make the checks, and warn if the usable space would fall or not grow"
 AddSettings = Callable[[argparse.ArgumentParser, list[str]], None]
 
 
@@ -27,6 +28,7 @@ def add_commands(commands: "argparse._SubParsersAction[Any]", add_settings: AddS
     token = _add_verb(verbs, "token", "print a token with which one machine can join; needs the master key")
     join.add_argument("token", nargs="?", metavar="TOKEN", help="the join token (default: read from standard input)")
     join.add_argument("--token-file", type=Path, metavar="FILE", help="read the token from this file")
+    join.add_argument("--dry-run", action="store_true", help=_DRY_RUN_HELP)
     init.add_argument(
         "--tokens-to", type=Path, metavar="DIR", help="write the tokens to the files token-1 and token-2 in DIR"
     )
@@ -90,7 +92,12 @@ def _add_changes(verbs: "argparse._SubParsersAction[Any]") -> list[argparse.Argu
     disk = _add_verb(verbs, "replace-disk", "use an empty disk that is mounted in place of a failed one")
     disk.add_argument("path", metavar="PATH", help="the directory of the failed device, as in --devices")
     disk.add_argument("--lost", action="store_true", help="give up the old disk even if it may have the only copy")
-    return [configure, rotate, move, alone, disk]
+    new = _add_verb(verbs, "add-disk", "add empty, mounted disks to this machine while it is running")
+    new.add_argument("paths", nargs="+", metavar="PATH", help="a directory on a new disk, such as /disks/b/zapfs")
+    new.add_argument("--force", action="store_true", help="add the disks even if that reduces the usable space")
+    for verb in (disk, new):
+        verb.add_argument("--dry-run", action="store_true", help=_DRY_RUN_HELP)
+    return [configure, rotate, move, alone, disk, new]
 
 
 def _add_verb(verbs: "argparse._SubParsersAction[Any]", name: str, text: str) -> argparse.ArgumentParser:

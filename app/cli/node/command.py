@@ -11,7 +11,7 @@ from typing import Final
 from app.cli.admin.spec import RequestRefused
 from app.cli.node.plan import check_settings, read_plan
 from app.cli.node.shared import SettingsSource
-from app.cli.output import print_error
+from app.cli.output import print_error, print_line
 from app.config.settings import Settings, SettingsError
 from app.core.callbacks import do_nothing
 from app.core.errors import Corrupt, StoreError
@@ -25,6 +25,7 @@ _CHANGES: Final = {
     "move": "move",
     "continue-alone": "survivor",
     "replace-disk": "disk_replacement",
+    "add-disk": "disk_addition",
 }
 """The module of each verb that changes a running cluster. The service would keep all of them in memory."""
 
@@ -76,6 +77,9 @@ def _run_verb(given: argparse.Namespace, source: SettingsSource) -> int:
         if given.verb == "token":
             return setup.print_token(given, source.read())
         setup.enrol(given, source.read())
+        if given.verb == "join" and given.dry_run:
+            print_line("dry run: nothing was changed. This machine can join")
+            return 0
         if not given.foreground:
             return setup.start_service(given, source)
         announce = partial(setup.announce, given, source)

@@ -15,6 +15,7 @@ from app.runtime.durable_files import sync_file_system, write_durably
 
 UNIT: Final = "zapfs-node.service"
 _DROP_IN: Final = UNITS / f"{UNIT}.d" / "paths.conf"
+_DISKS: Final = Path("/disks")  # writable by the unit itself
 _USER: Final = "zapfs"
 _FOREGROUND: Final = "add --foreground to run the node in this process"
 
@@ -70,6 +71,40 @@ def start_service(root: Path, config: Path | None, devices: Sequence[Path], writ
 def is_installed(root: Path) -> bool:
     """Whether the service runs the node of this directory."""
     return os.access(_DROP_IN, os.R_OK) and _quoted(str(root)) in _DROP_IN.read_text()
+
+
+def check_new_directories(root: Path, paths: Sequence[Path]) -> None:
+    """Raise CannotStart unless `grant_access` can make the service of `root`, if it has one, use these paths."""
+    for path in paths if is_installed(root) else ():
+        if hidden := system_files.hidden_parent(path):
+            raise CannotStart(f"the service has no access to {hidden}. Mount the disk below {_DISKS}")
+        if os.geteuid() != 0 and not _is_granted(path):
+            raise CannotStart(f"the service may not write to {path}. Run this command as root, or use {_DISKS}")
+
+
+def grant_access(root: Path, paths: Sequence[Path]) -> None:
+    """Let the service of `root` write to these existing directories, now and after its restart. It may be repeated.
+    Raises CannotStart, OSError."""
+    if os.geteuid() != 0 or not is_installed(root):
+        return
+    if new := [path for path in paths if not _is_granted(path)]:
+        line = "ReadWritePaths=" + " ".join(_quoted(f"-{path}") for path in new) + "\n"
+        write_durably(_DROP_IN, (_DROP_IN.read_text() + line).encode(), mode=0o644)
+    run_program("systemctl", "daemon-reload")
+    for path in paths:
+        if not _is_writable_now(path):  # ProtectSystem= has made the disks read-only that were mounted at the start
+            run_program("systemctl", "bind", "--mkdir", UNIT, str(path))
+
+
+def _is_granted(path: Path) -> bool:
+    return path.resolve().is_relative_to(_DISKS) or _quoted(f"-{path}") in _DROP_IN.read_text()
+
+
+def _is_writable_now(path: Path) -> bool:
+    """Whether the running service sees this directory on a writable mount."""
+    pid = run_program("systemctl", "show", "--property=MainPID", "--value", UNIT).strip()
+    seen = Path("/proc", pid, "root", path.resolve().relative_to("/"))
+    return seen.exists() and seen.samefile(path) and not os.statvfs(seen).f_flag & os.ST_RDONLY
 
 
 def start_installed(root: Path) -> bool:

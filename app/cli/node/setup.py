@@ -21,7 +21,7 @@ from app.cli.node.plan import MachinePlan, read_plan
 from app.cli.node.publication import require_full_machine
 from app.cli.node.shared import SettingsSource
 from app.cli.output import print_error, print_line, print_lines
-from app.cli.serve.role_plan import GATEWAY, MANAGER
+from app.cli.serve.role_plan import FILE_HOST, GATEWAY, MANAGER
 from app.config.settings import Settings, resolve_settings
 from app.core.cluster.joins import JoinSecrets
 from app.core.cluster.machines import NAME_PATTERN, TOKEN_SECONDS, TOKEN_SECONDS_MAX, VOTING_NODES
@@ -31,6 +31,7 @@ from app.operations.clock import now_ms
 from app.operations.node import credentials
 from app.operations.node.data_dir import CannotStart, DataDir, InvalidSetting
 from app.operations.node.node_directory import NodeDirectory
+from app.operations.storage.known_devices import ADDED, KnownDevices
 from app.runtime.durable_files import make_directory, write_durably
 from app.runtime.new_directories import is_litter
 from roles.node import tls
@@ -104,7 +105,7 @@ def _join(given: argparse.Namespace, settings: Settings) -> None:
         checks.refuse(database_trial.trial_problems(settings, address))
     patience_s = _READY_SECONDS_MAX if given.foreground else _MANAGER_SECONDS_MAX
     try:
-        enrolment.join_cluster(settings, token, name, address, patience_s)
+        enrolment.join_cluster(settings, token, name, address, patience_s, is_dry_run=given.dry_run)
     except CannotStart as error:
         if token.expires_ms < now_ms() and "does not know the token" in str(error):
             raise CannotStart(f"{error}. It expired at {iso_time(token.expires_ms)}") from error
@@ -160,9 +161,10 @@ def start_service(given: argparse.Namespace, source: SettingsSource) -> int:
     """Start the service, wait for it, and print the next steps. Raises CannotStart, OSError, StoreError."""
     settings = source.read()
     plan = read_plan(settings)
+    added = KnownDevices(plan.data_dir(FILE_HOST), ADDED).read()
     devices = [Path(device) for device in settings.devices or plan.record.devices]
     writable = [Path(plan.record.server)] if plan.record.server else []
-    service.start_service(settings.data_dir, given.config, devices, writable)
+    service.start_service(settings.data_dir, given.config, devices, [*writable, *map(Path, added)])
     data_deadline = math.inf
 
     def why_waiting() -> str:

@@ -13,6 +13,8 @@ from app.core.errors import Unavailable
 from app.runtime.durable_files import write_shared
 
 FILE: Final = "devices.json"
+ADDED: Final = "added-devices.json"
+"""In the same format: the paths that `zapfs node add-disk` has added to those of the setting `devices`."""
 REMOVED: Final = ""
 """In place of a device id: an operator removed the device, and the path may still be in the settings."""
 
@@ -50,8 +52,8 @@ def follow_moved(devices: Collection[IsolatedDevice]) -> None:
 class KnownDevices:
     """One process of the node writes the file; the others read it."""
 
-    def __init__(self, data_dir: Path) -> None:
-        self._path = data_dir / FILE
+    def __init__(self, data_dir: Path, name: str = FILE) -> None:
+        self._path = data_dir / name
         self._seen: tuple[int, int] | None = None
 
     def read(self) -> dict[str, str]:

@@ -21,7 +21,7 @@ from app.core.health import codes
 from app.core.health.conditions import Condition
 from app.operations.node.data_dir import DataDir
 from app.operations.options import StorageOptions
-from app.operations.storage.known_devices import KnownDevices, relocated
+from app.operations.storage.known_devices import ADDED, KnownDevices, relocated
 from app.operations.storage.parallel_recovery import recover_all
 from app.runtime import crash_log
 from app.runtime.new_directories import why_unsuitable
@@ -51,8 +51,11 @@ def index_conditions(settings: StorageOptions, node: str = "") -> list[Condition
 
 
 def host_devices(settings: StorageOptions) -> list[DeviceFiles]:
-    """The devices of a file host, in the order of the setting."""
-    return [disk_files(settings, path) for path in settings.devices]
+    """The devices of a file host, in the order of the setting, and then those that were added. Raises Unavailable."""
+    added = KnownDevices(settings.data_dir, ADDED).read()
+    listed = set(map(os.path.realpath, settings.devices)) if added else set()
+    paths = [*settings.devices, *(path for path in added if os.path.realpath(path) not in listed)]
+    return [disk_files(settings, path) for path in paths]
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,4 +1,4 @@
-"""Recognizes and prepares an empty disk that is mounted in place of a device of a file host.
+"""Recognizes and prepares an empty disk of a file host: a further one, or one in place of a device.
 
 Manual: docs/reference/disks.md.
 """
@@ -17,7 +17,7 @@ from app.core.foreign_text import inert
 from app.core.placement.cluster_map import Device
 from app.operations.options import StorageOptions
 from app.operations.storage import disk_paths, local_devices
-from app.operations.storage.known_devices import KnownDevices, relocated
+from app.operations.storage.known_devices import ADDED, KnownDevices, relocated
 from app.runtime import mounts
 from app.runtime.durable_files import sync_file_system
 from app.runtime.new_directories import is_litter
@@ -49,7 +49,8 @@ def check_replacement(
     settings: StorageOptions, state: ClusterState, path: Path, old_id: str, working: Sequence[Path]
 ) -> None:
     """Raise Conflict unless `path` is on a mounted disk, and is empty or was partly prepared by `accept`. Changes
-    nothing. `working`: the paths of the host's other devices. Also raises StoreError, OSError."""
+    nothing. `old_id`: "" for a further disk. `working`: the paths of the host's other devices. Also raises
+    StoreError, OSError."""
     disk_paths.check_new_disks([path], working)
     _require_own_disk(path, settings.data_dir, device_with_id(state, old_id))
     files = DeviceFiles(path)
@@ -67,8 +68,7 @@ def _require_own_disk(path: Path, data_dir: Path, old: Device | None) -> None:
     file system that contains it."""
     if old is None or mounts.file_system(path) not in map(mounts.file_system, (Path("/"), data_dir)):
         return
-    space = os.statvfs(mounts.nearest_existing(path))
-    difference = abs(space.f_blocks * space.f_frsize - old.capacity_bytes)
+    difference = abs(disk_paths.disk_size(path) - old.capacity_bytes)
     if difference * 100 > old.capacity_bytes * limits.CAPACITY_CHANGE_PERCENT:
         raise Conflict(f"the disk of {path} is not mounted, so that path is on the system's disk. Mount it first")
 
@@ -105,3 +105,15 @@ def accept(settings: StorageOptions, cluster_id: str, path: str) -> str:
     stored = KnownDevices(settings.data_dir)
     stored.write({**stored.read(), **present_devices(settings), path: marker.device_id})
     return marker.device_id
+
+
+def record_added(settings: StorageOptions, path: str, device_id: str) -> None:
+    """Make an accepted device one of the host's, whatever the setting `devices` says. Raises StoreError."""
+    added = KnownDevices(settings.data_dir, ADDED)
+    added.write({**added.read(), path: device_id})
+
+
+def forget_added(settings: StorageOptions, path: str) -> None:
+    """Undo `record_added`, once the cluster has removed the device. Raises StoreError."""
+    added = KnownDevices(settings.data_dir, ADDED)
+    added.write({other: device_id for other, device_id in added.read().items() if other != path})

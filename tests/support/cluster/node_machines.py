@@ -129,8 +129,8 @@ class NodeMachine:
 
         wait_until(is_ready, SECONDS_MAX, describe=self.log_tail, interval_s=0.2)
 
-    def wait_highly_available(self, *names: str) -> None:
-        """Until exactly these machines are up, with only working devices, and any one of them may fail."""
+    def wait_highly_available(self, *names: str, disks: int = 1) -> None:
+        """Until exactly these machines are up, each with `disks` working devices, and any one of them may fail."""
         seen = {}
 
         def is_done() -> bool:
@@ -138,7 +138,7 @@ class NodeMachine:
             machines = listing.get("machines", ())
             devices = {tuple(device["state"] for device in machine["devices"]) for machine in machines}
             states = {machine["name"]: machine["state"] for machine in machines}
-            return states == dict.fromkeys(names, "up") and devices == {("in",)} and listing["highly_available"]
+            return states == dict.fromkeys(names, "up") and devices == {("in",) * disks} and listing["highly_available"]
 
         wait_until(is_done, SECONDS_MAX, describe=lambda: f"{seen}\n{self.log_tail()}", interval_s=3)
 

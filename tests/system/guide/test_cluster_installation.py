@@ -157,12 +157,7 @@ def replace_machine(cluster, chapter):
 
 
 def add_disk(cluster, chapter):
-    """The machine first starts as its service does, because `--devices` of its `join` would override the file."""
-    machine, shell = cluster.machines["b"], cluster.shells["b"]
-    machine.process.terminate()
-    machine.process.wait(SECONDS_MAX)
-    machine.boot()
-    machine.wait_ready()
+    shell = cluster.shells["b"]
     shell.mount("b")
     chapter.run("cluster-add", shell)
 

@@ -1,6 +1,5 @@
-"""An empty disk in place of a failed one: what the status says, and what `zapfs node replace-disk` accepts."""
+"""Empty disks of a node: what the status says, and what `zapfs node replace-disk` and `add-disk` accept."""
 
-import gc
 import os
 import shutil
 from dataclasses import replace
@@ -11,13 +10,17 @@ import gevent
 import pytest
 
 from app.adapters.storage import recovery
+from app.cli.node import service
+from app.cli.node.disk_addition import DiskAddition
 from app.cli.node.disk_replacement import DiskReplacement
 from app.config.settings import Settings
 from app.core import limits
-from app.core.cluster.commands import PutProfile, PutRoster, RemoveDevices, SetDeviceState
+from app.core.cluster.commands import PutProfile, PutRoster, RaiseFormats, RemoveDevices, SetDeviceState
 from app.core.cluster.machines import Machine, Roster
+from app.core.cluster.state import FINALIZED
 from app.core.errors import Conflict
 from app.core.placement.cluster_map import (
+    DRAINING,
     IN,
     OUT,
     WAITING,
@@ -122,6 +125,13 @@ class Site(ZonedState):
     def replace_disk(self, path: Path | None = None, *, lost: bool = False) -> str:
         return DiskReplacement(self.settings, self, self, self.step).run(str(path or self.path), lost=lost)
 
+    def add_disks(self, *names: str, **options) -> list[str]:
+        paths = [str(self.disk(name)) for name in names]
+        return DiskAddition(self.settings, self, self, self.step).run(paths, **options)
+
+    def disk(self, name: str) -> Path:
+        return self.settings.node_dir / name / "zapfs"
+
     def states(self) -> dict[int, str]:
         return {number: self.placement.devices[number].state for number in self.numbers_of("file-c")}
 
@@ -139,6 +149,18 @@ class Site(ZonedState):
         assert contents() == before
 
 
+def wait_closed(directory: Path) -> None:
+    """A replaced device is released in the background."""
+    with gevent.Timeout(10, AssertionError(f"files in {directory} stay open")):
+        while open_files(directory):
+            gevent.sleep(0.01)
+
+
+def open_files(directory: Path) -> list[Path]:
+    targets = (Path(f"/proc/self/fd/{number}").resolve() for number, *_ in open_descriptors())
+    return [target for target in targets if target.is_relative_to(directory)]
+
+
 @pytest.fixture
 def site_with(tmp_path, monkeypatch):
     monkeypatch.setattr(limits, "DEVICE_RETRY_SECONDS", 0)
@@ -150,12 +172,7 @@ def site_with(tmp_path, monkeypatch):
 
     yield create
     sites[0].shut_down()
-    gc.collect()
-    for number, *_ in open_descriptors():  # a file host never touches a disk that was replaced, even to close it
-        link = Path(f"/proc/self/fd/{number}")
-        target = link.resolve()
-        if target.is_relative_to(tmp_path) and (link.is_dir() or target.name in ("lock", "lock (deleted)")):
-            os.close(number)
+    wait_closed(tmp_path)
 
 
 @pytest.fixture
@@ -331,3 +348,143 @@ def test_unknown_path_and_a_stopped_file_host_are_refused(site, tmp_path):
     site.swap()
     site.shut_down()
     site.assert_refused("systemctl start zapfs-node")
+
+
+def test_replaced_disk_is_closed(site, tmp_path):
+    site.swap()
+    site.replace_disk()
+    wait_closed(tmp_path / "old a")
+
+
+def test_dry_run_of_a_replacement_changes_nothing(site):
+    site.swap()
+    command = DiskReplacement(site.settings, site, site, site.step)
+    assert command.run(str(site.path), lost=False, is_dry_run=True).startswith("dry run")
+    assert (site.path.exists(), site.states()) == (False, {OLD: IN})
+
+
+def test_disk_that_is_given_up_is_closed_until_it_is_added_again(site_with):
+    site = site_with("ab")
+    number = replaced_disks.device_with_id(site.state(), replaced_disks.identify(site.path)).number
+    site.apply(SetDeviceState, (number,), OUT)
+    site.step()
+    assert (open_files(site.path), site.complaints()) == ([], [])
+    assert "disk_down" not in [one.code for one in site.host.conditions()]
+    assert open_files(site.paths[1])
+    site.apply(SetDeviceState, (number,), IN)
+    site.step()
+    assert open_files(site.path)
+
+
+def test_removed_disk_is_closed_and_registered_again_after_a_new_mount(site):
+    site.apply(SetDeviceState, (OLD,), DRAINING)
+    site.settle()
+    site.step()
+    assert open_files(site.path)
+    site.apply(RemoveDevices, (OLD,))
+    site.step()
+    assert (open_files(site.path), site.states(), list(site.host.readiness())) == ([], {}, [])
+    site.swap()
+    site.path.parent.with_name("old a").rename(site.path)
+    site.step()
+    assert site.states() == {4: WAITING}
+
+
+@pytest.fixture
+def finalized(site):
+    site.apply(RaiseFormats, FINALIZED)
+    return site
+
+
+def test_disks_are_added_in_one_epoch_and_survive_a_restart(finalized):
+    site, epoch = finalized, finalized.placement.current.epoch
+    assert " is now device " in site.add_disks("b", "c")[1]
+    assert (site.states(), site.placement.current.epoch) == ({OLD: IN, 4: IN, 5: IN}, epoch + 1)
+    site.boot()
+    assert (site.host.is_registered(), site.complaints()) == (True, [])
+    assert [one.status for one in site.reports["file-c"].report.devices] == ["up"] * 3
+    assert "which is in" in site.add_disks("b", "c")[1]
+    site.swap(site.disk("b"))
+    with pytest.raises(CannotStart, match="run `zapfs node replace-disk"):
+        site.add_disks("b")
+    site.replace_disk(site.disk("b"))
+    assert sorted(site.states().values()) == [IN, IN, IN, OUT]
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize(
+    ("owner", "step"),
+    [(recovery, "claim_device"), (KnownDevices, "write"), (replaced_disks, "record_added"), (ClusterChanges, "add")],
+)
+def test_repetition_finishes_an_addition_that_was_killed(finalized, monkeypatch, owner, step, restarts):
+    with monkeypatch.context() as patch:
+        patch.setattr(owner, step, Mock(side_effect=Killed))
+        with pytest.raises(Killed):
+            finalized.add_disks("b", "c")
+    if restarts:
+        finalized.boot()
+    finalized.add_disks("b", "c")
+    assert finalized.states() == {OLD: IN, 4: IN, 5: IN}
+
+
+def test_added_disk_is_forgotten_once_it_is_removed(finalized):
+    site = finalized
+    site.add_disks("b")
+    site.apply(SetDeviceState, (4,), DRAINING)
+    site.settle()
+    site.step()
+    site.apply(RemoveDevices, (4,))
+    site.step()
+    site.step()
+    wait_closed(site.disk("b"))
+    site.boot()
+    assert (site.host.is_registered(), site.states()) == (True, {OLD: IN})
+
+
+def test_no_disk_is_added_in_a_dry_run_or_if_one_is_unsuitable(finalized):
+    site = finalized
+    assert site.add_disks("b", is_dry_run=True)[0].startswith("dry run")
+    (site.disk("c") / "photos").mkdir(parents=True)
+    with pytest.raises(Conflict, match="is not empty"):
+        site.add_disks("b", "c")
+    with pytest.raises(CannotStart, match="named twice"):
+        site.add_disks("b", "b")
+    assert (site.disk("b").exists(), site.states()) == (False, {OLD: IN})
+
+
+def test_disk_that_reduces_the_usable_space_needs_force(finalized, monkeypatch, capsys):
+    site = finalized
+    site.apply(PutProfile, replicated_profile(0, "STANDARD", 4))
+    monkeypatch.setattr("app.cli.node.new_disks.disk_size", lambda _: 64 * limits.MIB)
+    with pytest.raises(CannotStart, match="--force"):
+        site.add_disks("b")
+    assert "reduces the usable space" in capsys.readouterr().err
+    assert not site.disk("b").exists()
+    site.add_disks("b", force=True)
+    assert site.states() == {OLD: IN, 4: IN}
+
+
+def test_before_the_finalization_a_disk_must_be_listed_for_the_previous_release(site):
+    with pytest.raises(CannotStart, match="would not find the new disks"):
+        site.add_disks("b")
+    site.add_disks("b", listed=[str(site.path), str(site.disk("b"))])
+    assert site.states() == {OLD: IN, 4: IN}
+
+
+@pytest.mark.parametrize("is_root", [True, False])
+def test_service_gets_access_to_a_disk_outside_its_paths(finalized, tmp_path, monkeypatch, is_root):
+    site, path, drop_in = finalized, finalized.disk("b"), tmp_path / "paths.conf"
+    drop_in.write_text(f'[Service]\nExecStart="{tmp_path}"\n')
+    systemctl = Mock(return_value="0\n")
+    monkeypatch.setattr(service, "_DROP_IN", drop_in)
+    monkeypatch.setattr(service, "run_program", systemctl)
+    monkeypatch.setattr(service, "os", Mock(wraps=os, R_OK=os.R_OK, geteuid=lambda: 0 if is_root else 1000))
+    monkeypatch.setattr("app.cli.system_files.hidden_parent", lambda _: "")
+    if not is_root:
+        with pytest.raises(CannotStart, match="as root"):
+            site.add_disks("b")
+        drop_in.write_text(f'{drop_in.read_text()}ReadWritePaths="-{path}"\n')
+    site.add_disks("b")
+    assert drop_in.read_text().count(f'ReadWritePaths="-{path}"') == 1
+    verbs = [call.args[1] for call in systemctl.call_args_list]
+    assert verbs == (["daemon-reload", "show", "bind"] if is_root else [])

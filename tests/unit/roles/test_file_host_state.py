@@ -36,7 +36,7 @@ def start_worker(tmp_path: Path) -> tuple[StateFileWriter, _ClusterStateWaiter]:
     begun: list[str] = []
     state = _ClusterStateWaiter(running, begun.append)
     state.step()
-    assert begun == ["c" * 32]
+    assert [recent().cluster_id for recent in begun] == ["c" * 32]
     assert writer.state().placement.current.epoch
     return writer, state
 
