@@ -46,6 +46,7 @@ class JoinRequest:
     is_listening: bool = field(default=False, metadata=OMITTED_IF_DEFAULT)  # on all its ports, which a dry run probes
     s3_port: int = field(default=0, metadata=OMITTED_IF_DEFAULT)  # 0 if S3 will not listen at `address`
     mariadb: str = field(default="", metadata=OMITTED_IF_DEFAULT)  # the installed version
+    device_bytes: tuple[int, ...] = field(default=(), metadata=OMITTED_IF_DEFAULT)  # the size of each disk
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,8 +61,9 @@ class JoinPeer:
 
 @dataclass(frozen=True, slots=True)
 class JoinGrant:
-    """The response to a join. For a dry run, it has at most `peers`."""
+    """The response to a join. For a dry run, it has at most `peers` and `warnings`."""
 
     secrets: JoinSecrets = JoinSecrets()
     roster: Roster = NO_ROSTER
     peers: tuple[JoinPeer, ...] = field(default=(), metadata=OMITTED_IF_DEFAULT)
+    warnings: tuple[str, ...] = field(default=(), metadata=OMITTED_IF_DEFAULT)

@@ -12,6 +12,7 @@ from app.core.health.census_report import CensusReport
 from app.core.health.conditions import Condition
 from app.core.model import BlobId, ChunkId
 from app.core.placement.database_report import DatabaseReport
+from app.core.placement.dependence import Dependence
 from app.core.placement.machine_check import MachineCheck
 from app.core.placement.savings import Savings
 from app.core.space.report import SpaceSummary
@@ -367,7 +368,7 @@ class RedundancyCounts:
 
     `unreadable`: those of the critical blobs that have too few fragments on the devices that are up. `hosts_survived`,
     `disks_survived`: the fewest failures that a blob which is not full survives. None without such a blob, and from
-    nodes of release 0.2.0 and earlier. `zones_survived`: likewise, since 0.5.0.
+    nodes of release 0.2.0 and earlier. `zones_survived`: likewise, since 0.5.0. `dependence`: None before 0.7.0.
     """
 
     full: int = 0
@@ -380,6 +381,7 @@ class RedundancyCounts:
     hosts_survived: int | None = None
     disks_survived: int | None = None
     zones_survived: int | None = None
+    dependence: Dependence | None = None
 
 
 @dataclass(frozen=True, slots=True)

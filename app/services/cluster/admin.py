@@ -72,6 +72,7 @@ from app.services.cluster.metadata_status import (
 from app.services.cluster.moves import DiskPaths, blocked_moves, conversion_conditions
 from app.services.cluster.node_encryption import node_tls_conditions, node_tls_status
 from app.services.cluster.node_steps import with_node_steps
+from app.services.cluster.profile_shortfalls import profile_shortfall
 from app.services.cluster.redundancy_history import FULL, LEVELS, LOST, UNKNOWN, RedundancyHistory
 from app.services.cluster.redundancy_levels import (
     DeviceFacts,
@@ -579,7 +580,7 @@ class ClusterStatus:
                 "redundancy": profile.text,
                 "compression": profile.compression,
                 "inline_bytes": profile.inline_bytes,
-                **asdict(_sum_ledgers(placement, health, number)),
+                **{k: v for k, v in asdict(_sum_ledgers(placement, health, number)).items() if k != "dependence"},
                 "retired": number in placement.retired,
             }
             for number, profile in sorted(placement.profiles.items())
@@ -603,33 +604,12 @@ def n_hosts(count: int) -> str:
     return f"{count or 'no'} host{'' if count <= 1 else 's'}"
 
 
-def quorum_shortfall(placement: Placement, profile: Profile) -> str:
-    """Why a cluster has too few devices for any write with this profile; "" if it has enough."""
-    inside = sum(device.state == IN for device in placement.devices.values())
-    if profile.quorum <= inside:
-        return ""
-    verb = "is" if inside == 1 else "are"
-    counts = f"the write quorum is {profile.quorum} devices, but only {inside} {verb} in service"
-    return f"{profile.storage_class} ({profile.text}) cannot accept writes: {counts}"
-
-
 def _layout_shortfalls(placement: Placement, replaced: set[int]) -> Iterator[str]:
     """Report what the layout lacks. `replaced`: the devices of replaced machines, which cannot return."""
     inside = [device for device in placement.devices.values() if device.state == IN]
-    devices_of = Counter(device.node_id for device in inside)
-    hosts, remaining = len(devices_of), len(inside) - max(devices_of.values(), default=0)
-    for storage_class, number in sorted(placement.classes.items()):
-        profile = placement.profiles[number]
-        how = f"{storage_class} ({profile.text})"
-        if shortfall := quorum_shortfall(placement, profile):
-            yield shortfall
-        elif hosts > 1 and not host_losses_survived(placement, profile):
-            yield f"{how} does not survive the loss of one host: with {hosts} hosts it needs another profile"
-        elif hosts > 2 and profile.erasure and profile.quorum > remaining:
-            yield (
-                f"{how} cannot accept writes while {devices_of.most_common(1)[0][0]} is down: the write quorum is "
-                f"{profile.quorum} devices, and the other hosts have {remaining}; add devices or choose another profile"
-            )
+    hosts = len({device.node_id for device in inside})
+    for _, number in sorted(placement.classes.items()):
+        yield from filter(None, [profile_shortfall(placement, placement.profiles[number])])
     standard = placement.profile_for(STANDARD)
     if placement.automatic and standard is not None:
         widest = max((p for p in placement.profiles.values() if p.storage_class == STANDARD), key=lambda p: p.width)

@@ -48,6 +48,7 @@ from app.core.placement.cluster_map import (
     Placement,
 )
 from app.core.placement.database_report import DatabaseReport
+from app.core.placement.dependence import NEEDED_HOSTS_MAX
 from app.core.placement.machine_check import MachineCheck
 from app.ports.cluster import CommittedState, ManagerNode, ManagerRegistry, QuorumStatus, ReplicatedLog
 from app.ports.storage import DEVICE_DOWN
@@ -334,6 +335,8 @@ def _check_report_size(report: NodeReport) -> None:
     names += [report.unready, report.database, report.node_tls, report.snapshot_warning, report.zone]
     names += [one.status for one in report.devices] + [one.kind for one in report.work]
     names += [one.recovery for one in report.devices]
+    dependences = [one.dependence for one in report.ledger.values() if one.dependence]
+    names += [host for one in dependences for host in one.needed_hosts]
     census = report.census or CensusReport()
     names += [*report.damaged, census.unconfirmed, census.basis, census.running]
     database = report.database_report or DatabaseReport()
@@ -354,6 +357,7 @@ def _check_report_size(report: NodeReport) -> None:
         or any(len(one.ports) > MACHINE_PORTS_MAX for one in machine.blocked)
         or len(report.devices) > DEVICES_OF_NODE_MAX
         or len(report.ledger) > PROFILES_MAX
+        or any(len(one.down) > DEVICES_MAX or len(one.needed_hosts) > NEEDED_HOSTS_MAX for one in dependences)
         or len(report.conditions) > NODE_CONDITIONS_MAX
         or any(len(text) > CONDITION_CHARS_MAX for one in report.conditions for text in astuple(one))
         or len(report.damaged) > DAMAGED_REPORTED_MAX

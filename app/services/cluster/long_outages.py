@@ -27,7 +27,9 @@ def is_empty(profile: Profile, health: Collection[NodeHealth]) -> bool:
     """Whether the file hosts have compared all groups, and found no chunk."""
     reports = [node.report for node in health if node.up and node.report and node.report.devices]
     ledgers = [report.ledger.get(str(profile.number)) for report in reports]
-    return bool(ledgers) and all(one and replace(one, verified_ms=0) == RedundancyCounts() for one in ledgers)
+    return bool(ledgers) and all(
+        one and replace(one, verified_ms=0, dependence=None) == RedundancyCounts() for one in ledgers
+    )
 
 
 class WeakObjects(NamedTuple):

@@ -37,7 +37,7 @@ class DeviceFacts(NamedTuple):
 def sum_ledgers(placement: Placement, profile: Profile, ledgers: Sequence[RedundancyCounts]) -> RedundancyCounts:
     """The counts of a profile over several nodes."""
     names = {field.name for field in fields(RedundancyCounts)} - {"hosts_survived", "disks_survived", "zones_survived"}
-    sums = {name: sum(getattr(one, name) for one in ledgers) for name in names}
+    sums = {name: sum(getattr(one, name) for one in ledgers) for name in names - {"dependence"}}
     sums["verified_ms"] = min((one.verified_ms for one in ledgers), default=0)
     hosts, disks, zones = smallest(_reported_margin(placement, profile, one) for one in ledgers) or (None, None, None)
     return RedundancyCounts(**sums, hosts_survived=hosts, disks_survived=disks, zones_survived=zones)

@@ -12,7 +12,7 @@ from functools import cache
 from app.core import limits
 from app.core.model import BlobId
 from app.core.placement.cluster_map import blob_id_time_ms, profile_number_of
-from app.core.placement.margins import Margin, margin_of
+from app.core.placement.margins import Exposure, exposure_of
 from app.ports.storage import BlobName
 from app.services.healing.redundancy import (
     CRITICAL,
@@ -62,8 +62,8 @@ class IncompleteBlobs:
 
     def uncounted(
         self, view: ClusterView, now_ms: int, swept_ms: Mapping[GroupKey, int]
-    ) -> dict[BlobId, tuple[str, Margin]]:
-        """The level and the margin of those that sweeps may not have counted yet. `swept_ms`: the date of the last
+    ) -> dict[BlobId, tuple[str, Exposure]]:
+        """The level and the exposure of those that sweeps may not have counted yet. `swept_ms`: the date of the last
         sweep of each group that this node leads. With a long repair, the next one can be hours away."""
         placement = view.placement
 
@@ -74,13 +74,13 @@ class IncompleteBlobs:
             return key in swept_ms and swept_ms[key] - _YOUNG_MS < blob_id_time_ms(blob_id) < now_ms
 
         @cache
-        def judge(number: int, homes: tuple[int, ...], places: tuple[FragmentPlace, ...]) -> tuple[str, Margin]:
+        def judge(number: int, homes: tuple[int, ...], places: tuple[FragmentPlace, ...]) -> tuple[str, Exposure]:
             profile, blob = placement.profiles[number], FragmentLocations(BlobName(b"", b"", b""))
             for index, device in places:
                 if device in view.up:
                     blob.add_location(index, device)
             is_critical = view.level(profile, homes, blob, all_responded=False) == CRITICAL
-            return CRITICAL if is_critical else REDUCED, margin_of(placement, profile, blob.where, homes)
+            return CRITICAL if is_critical else REDUCED, exposure_of(placement, profile, blob.where, homes, view.up)
 
         return {
             blob_id: judge(profile_number_of(blob_id), placement.homes(blob_id), places)

@@ -8,7 +8,7 @@ rebuilt is on its home device, and was verified there if the epoch moved it. See
 import math
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cached_property, partial
 from typing import Final, NamedTuple
 
@@ -22,7 +22,18 @@ from app.core.placement.cluster_map import (
     group_range,
     profile_number_of,
 )
-from app.core.placement.margins import NO_MARGIN, Margin, assumed_margin, margin_of, smallest
+from app.core.placement.margins import (
+    NO_MARGIN,
+    Exposure,
+    Margin,
+    assumed_exposure,
+    assumed_margin,
+    combined,
+    dependence_of,
+    exposure_of,
+    margin_of,
+    smallest,
+)
 from app.core.placement.move_rule import MoveRule
 from app.ports.storage import BlobName
 from app.runtime.tasks import run_concurrently
@@ -85,13 +96,17 @@ def group_signature(view: ClusterView, key: GroupKey) -> GroupSignature:
 class GroupCounts:
     """The number of blobs of a group, by (profile number, redundancy level). `unreadable` and `margins`: by profile
     number, as in RedundancyCounts. `holders`: the devices on which those margins rely, including handoffs. `absent`:
-    former holders that were down."""
+    former holders that were down. `exposures`: by profile number, also of blobs that are too young to count."""
 
     blobs: dict[tuple[int, str], int] = field(default_factory=dict)
     unreadable: Counter[int] = field(default_factory=Counter)
     margins: dict[int, Margin | None] = field(default_factory=dict)
     holders: set[int] = field(default_factory=set)
     absent: set[int] = field(default_factory=set)
+    exposures: dict[int, Exposure | None] = field(default_factory=dict)
+
+    def add_exposure(self, profile: int, exposure: Exposure) -> None:
+        self.exposures[profile] = combined((exposure, self.exposures.get(profile)))
 
     def add_margin(self, profile: int, margin: Margin) -> None:
         self.margins[profile] = smallest((margin, self.margins.get(profile)))
@@ -255,7 +270,7 @@ class RedundancyReport:
         self,
         view: ClusterView,
         damaged: Mapping[BlobId, str],
-        young: Mapping[BlobId, tuple[str, Margin]],
+        young: Mapping[BlobId, tuple[str, Exposure]],
         verified_ms: int,
     ) -> dict[str, RedundancyCounts]:
         """Counts by profile number, as text, for heartbeats. `damaged`: levels of blobs that sweeps count as full
@@ -268,16 +283,23 @@ class RedundancyReport:
         uncounted = GroupCounts()
         known = dict(young)
         assumed = {n: assumed_margin(view.placement, one, reduced=True) for n, one in view.placement.profiles.items()}
+        exposures = {margin: assumed_exposure(view.placement, margin) for margin in (NO_MARGIN, *assumed.values())}
         for blob_id, level in damaged.items():
-            known[blob_id] = (
-                level,
-                assumed.get(profile_number_of(blob_id), NO_MARGIN) if level == REDUCED else NO_MARGIN,
-            )
-        for (profile, level, margin), count in Counter((profile_number_of(one), *known[one]) for one in known).items():
+            margin = assumed.get(profile_number_of(blob_id), NO_MARGIN) if level == REDUCED else NO_MARGIN
+            known[blob_id] = level, exposures[margin]
+        for (profile, level, exposure), count in Counter(
+            (profile_number_of(one), *known[one]) for one in known
+        ).items():
             uncounted.add(profile, level, count)
-            uncounted.add_margin(profile, margin)
+            uncounted.add_margin(profile, exposure.margin)
+            if level != LOST:
+                uncounted.add_exposure(profile, exposure)
+        groups = [uncounted, *(state.counts for state in self.groups.values() if state.counts.exposures)]
         return {
-            str(number): self._report(number, uncounted, unswept.get(profile.width, 0), verified_ms)
+            str(number): replace(
+                self._report(number, uncounted, unswept.get(profile.width, 0), verified_ms),
+                dependence=dependence_of(combined(one.exposures.get(number) for one in groups), view.serving - view.up),
+            )
             for number, profile in view.placement.profiles.items()
         }
 
@@ -400,6 +422,9 @@ class GroupWalk:
 
     def margin_of(self, profile: Profile, blob: FragmentLocations) -> Margin:
         return margin_of(self.view.placement, profile, blob.where, self.homes)
+
+    def exposure_of(self, profile: Profile, blob: FragmentLocations) -> Exposure:
+        return exposure_of(self.view.placement, profile, blob.where, self.homes, self.view.up)
 
     def is_scarce(self, profile: Profile, blob: FragmentLocations) -> bool:
         """Whether one failure could lose the fragments that were found, but not those at the homes that are up."""
@@ -589,9 +614,11 @@ class GroupSweeper:
                 found.counts.add(profile.number, FULL)
             elif not self._is_too_young(walk, blob, found):
                 short.append((profile, blob))
-            elif walk.is_moving() and blob.distinct_fragments >= profile.needed:  # its disk may have been replaced
+            else:
                 young.append((profile, blob))
-        self._add_young_margins(walk, young, found)
+        if walk.is_moving():  # the disk of a young blob may have been replaced
+            self._add_young_margins(walk, [one for one in young if one[1].distinct_fragments >= one[0].needed], found)
+        self._add_young_exposures(walk, batch, young, found)
         answered = bool(short) and self._ask_other_devices(walk, batch, [blob for _, blob in short])
         self._mark_garbage(short, found)
         if not walk.repairs:
@@ -631,6 +658,20 @@ class GroupSweeper:
             found.counts.add_margin(profile.number, walk.margin_of(profile, blob))
             if has_failed and walk.view.level(profile, walk.homes, blob, all_responded=False) == CRITICAL:
                 found.counts.add(profile.number, CRITICAL)
+
+    def _add_young_exposures(
+        self, walk: GroupWalk, batch: BlobBatch, young: Sequence[ProfileAndBlob], found: WalkResult
+    ) -> None:
+        """A host that has just returned lacks the newest blobs. One below its quorum is still being written."""
+        if scarce := _scarce(walk, [blob for _, blob in young]):
+            for number in walk.devices_to_ask():  # again, for those that were written during the listing
+                query_device(self._data.device, number, every_fragment(scarce, walk.key[0]))
+            self._ask_other_devices(walk, batch, scarce)
+        may_miss_some = batch.silent or walk.has_devices_down() or walk.is_moving()
+        for profile, (blob, *_) in _alike(walk, young):
+            is_written = blob.distinct_fragments >= (profile.needed if may_miss_some else profile.quorum)
+            if is_written and not is_full(profile, walk.homes, blob):
+                found.counts.add_exposure(profile.number, walk.exposure_of(profile, blob))
 
     def _mark_garbage(self, short: Sequence[ProfileAndBlob], found: WalkResult) -> None:
         """A deletion leaves fragments on a device that is down or being rebuilt. These are no loss. After the first
@@ -742,7 +783,10 @@ class GroupSweeper:
         if not blob.is_garbage and _is_counted(walk, pair, level, found):
             found.counts.add(profile.number, level, count)
             if level != FULL:
-                found.counts.add_margin(profile.number, walk.margin_of(profile, blob))
+                exposure = walk.exposure_of(profile, blob)
+                found.counts.add_margin(profile.number, exposure.margin)
+                if level != LOST:
+                    found.counts.add_exposure(profile.number, exposure)
                 found.counts.holders.update(*blob.where.values())
                 if not walk.has_devices_down():  # otherwise its old places stay
                     found.has_young |= any(len(each) > 1 for each in blob.where.values())  # it may be moving right now

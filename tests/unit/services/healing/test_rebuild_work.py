@@ -112,7 +112,8 @@ def test_small_fragments_take_a_few_calls_for_each_batch(profile, blobs):
 
 def test_blobs_that_lack_the_same_fragment_are_judged_together_and_all_counted(monkeypatch):
     node, margins = Node(), []
-    monkeypatch.setattr(sweep, "margin_of", lambda *given: margins.append(given) or margin_of(*given))
+    for module in (sweep.__name__, margin_of.__module__):
+        monkeypatch.setattr(f"{module}.margin_of", lambda *given: margins.append(given) or margin_of(*given))
     node.write([100] * 300)
     node.devices[2].store.delete_many([fragment_id(blob_id, 1) for blob_id in sorted(node.expected)[:7]])
     node.healing.compare_turn()
