@@ -3,7 +3,6 @@
 import argparse
 import os
 from collections.abc import Mapping
-from dataclasses import replace
 from functools import partial
 from importlib import import_module
 from typing import Final
@@ -12,7 +11,7 @@ from app.cli.admin.spec import RequestRefused
 from app.cli.node.plan import check_settings, read_plan
 from app.cli.node.shared import SettingsSource
 from app.cli.output import print_error, print_line
-from app.config.settings import Settings, SettingsError
+from app.config.settings import Settings
 from app.core.callbacks import do_nothing
 from app.core.errors import Corrupt, StoreError
 from app.core.foreign_text import shell_word
@@ -51,14 +50,7 @@ def run(given: argparse.Namespace, flags: Mapping[str, str]) -> int:
 
 def _warn_about_ignored_devices(source: SettingsSource, settings: Settings) -> None:
     """A disk is added in the settings file, but a restart of `--foreground` repeats the flags of the first start."""
-    if "devices" not in source.flags:
-        return
-    without_flag = replace(source, flags={name: value for name, value in source.flags.items() if name != "devices"})
-    try:
-        listed = without_flag.read().devices
-    except SettingsError:  # the flag corrects it
-        return
-    if ignored := [str(device) for device in listed if device not in settings.devices]:
+    if ignored := source.hidden_devices(settings):
         every = ",".join([*map(str, settings.devices), *ignored])
         print_error(
             f"warning: --devices overrides the setting `devices`, so this machine does not use {', '.join(ignored)}. "

@@ -35,9 +35,9 @@ def change_roster(root: Path, action: str, content: dict[str, Any]) -> None:
         try:
             client.request("POST", f"{MACHINES_PATH}/{action}", content)
         except RequestRefused as error:
-            if isinstance(error, ServerUnavailable) or str(error).startswith("Unavailable"):
+            if isinstance(error, ServerUnavailable) or error.code == "Unavailable":
                 raise RequestRefused(f"{error}. Run `zapfs admin check`, which shows the next step") from error
-            if not (remaining and str(error).startswith("ConcurrentModification")):
+            if not (remaining and error.code == "ConcurrentModification"):
                 raise
         else:
             return

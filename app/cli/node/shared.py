@@ -42,6 +42,16 @@ class SettingsSource:
         shared = directory.read_record().shared if directory.record_file.exists() else NOTHING_SHARED
         return self.over(shared.current, directory.shared_files)
 
+    def hidden_devices(self, settings: Settings) -> tuple[str, ...]:
+        """The directories of the setting `devices` that --devices omits. `settings`: the result of `read`."""
+        if "devices" not in self.flags:
+            return ()
+        without_flag = replace(self, flags={name: value for name, value in self.flags.items() if name != "devices"})
+        try:
+            return tuple(str(device) for device in without_flag.read().devices if device not in settings.devices)
+        except SettingsError:  # the flag corrects it
+            return ()
+
     def over(self, shared: SettingValues, files: Path) -> Settings:
         """Together with these shared settings, whose files are in the directory `files`."""
         has_default = not os.environ.get(CONFIG_VARIABLE) and DEFAULT_CONFIG.exists()

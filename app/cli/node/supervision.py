@@ -112,7 +112,7 @@ def run_node(source: shared.SettingsSource, announce: Callable[[], object]) -> i
     process.silence_grpc()
     prefork.share(_SHARED_MODULES)
     try:
-        return NodeSupervisor(plan, source.config, lock, announce).run()
+        return NodeSupervisor(plan, source.config, lock, announce, source.hidden_devices(plan.settings)).run()
     except _Forked as forked:
         member = forked.member
     return _run_role(member)
@@ -135,8 +135,16 @@ def _run_role(member: Member) -> int:
 class NodeSupervisor:
     """Supervises the roles of `plan`. `config`: as in --config. `lock`: the descriptor of the node directory's lock."""
 
-    def __init__(self, plan: MachinePlan, config: Path | None, lock: int, announce: Callable[[], object]) -> None:
+    def __init__(
+        self,
+        plan: MachinePlan,
+        config: Path | None,
+        lock: int,
+        announce: Callable[[], object],
+        hidden_devices: tuple[str, ...] = (),
+    ) -> None:
         self._plan = plan
+        self._hidden_devices = hidden_devices
         self._roles = plan.roles()
         self._lock = lock
         self._restart = Restart(plan.directory.root, config)
@@ -433,7 +441,7 @@ class NodeSupervisor:
 
     def _publish_software(self) -> None:
         if time.monotonic() >= self._software_due_s:
-            software = self._installed.check()
+            software = replace(self._installed.check(), hidden_devices=self._hidden_devices)
             if not self._plan.machine.is_full:
                 software = replace(software, mariadb="")
             if software != self._software:

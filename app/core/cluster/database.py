@@ -205,8 +205,9 @@ def required_claim(state: ClusterState) -> str:
 def foreign_incarnation_reason(found: FoundDatabase, state: ClusterState) -> str:
     """Why the database may belong to another incarnation of this cluster; "" when it does not."""
     if found.claim not in ("", state.restored):
+        step = "Take" if state.roster.revision else "Correct metadata_url, or take"  # `zapfs node` sets it itself
         return (
-            "the metadata database belongs to another restored copy of this cluster. Correct metadata_url, or take the "
+            f"the metadata database belongs to another restored copy of this cluster. {step} the "
             f"database over with `{ACCEPT_COMMAND}`"
         )
     if required_claim(state) and not found.claim:

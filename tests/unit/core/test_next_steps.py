@@ -20,7 +20,6 @@ from app.core.health.next_steps import (
 from app.core.health.steps import StepKind
 
 ONE_DISK, SERVER, NODES, ROLES = InstallationKind
-NOT_MERGED_YET = {("node", "add-disk")}
 LACKED_COMMANDS = {
     ONE_DISK: ("node", "database", "admin node", "admin cluster", "admin disk"),
     SERVER: (
@@ -169,8 +168,6 @@ def commands():
 def assert_exists(text, kind):
     words = shlex.split(text)[1:]
     assert not any(f"{' '.join(words)} ".startswith(f"{lacked} ") for lacked in LACKED_COMMANDS[kind]), text
-    if tuple(words[:2]) in NOT_MERGED_YET:
-        return
     command = commands()[max((known for known in commands() if tuple(words[: len(known)]) == known), key=len)]
     assert not command.subcommands, text
     assert {word for word in words if word.startswith("--")} <= {one.flag for one in command.flags}, text
