@@ -300,6 +300,9 @@ class ClusterStatus:
             levels[_EVERYTHING] = Redundancy(LOST, 0, NO_MARGIN)
         elif census.unconfirmed and levels[_EVERYTHING].level == FULL:
             levels[_EVERYTHING] = levels[_EVERYTHING]._replace(level=UNKNOWN)
+        is_confirmed = census.basis and not census.unconfirmed
+        if not is_confirmed and levels[_EVERYTHING].margin != NO_MARGIN and self._stranded_classes():
+            levels[_EVERYTHING] = levels[_EVERYTHING]._replace(margin=None)
         return levels
 
     def _swept_levels(self) -> dict[str, Redundancy]:
@@ -420,7 +423,7 @@ class ClusterStatus:
         if self._copies is None:  # a server has one host, and lowers its write quorum
             yield from self.layout_conditions()
         if result_of(self._cluster.state(), health) is None:
-            yield from self._stranded_conditions(placement)
+            yield from self._stranded_conditions()
         yield from repair_conditions(placement)
         yield from self._blocked_moves(placement)
         down = {device.number for device in _down_devices(placement, health, self._silent_hosts(health))}
@@ -459,13 +462,17 @@ class ClusterStatus:
         for drive in drives_of(placement, health).values():
             yield from space_conditions(drive.name, drive.bytes_total, drive.bytes_free)
 
-    def _stranded_conditions(self, placement: Placement) -> Iterator[Condition]:
-        """Sweeps do not see chunks that exist only on devices that are out, and gateways before 0.4.0 have no
-        census. Cheap within one epoch."""
+    def _stranded_classes(self) -> list[str]:
+        """Sweeps do not see chunks that exist only on devices that are out; the census does. Cheap within one epoch."""
+        placement = self._cluster.state().placement
         inputs = placement.current.epoch, placement.devices, placement.profiles_in_use()
         if self._stranded[0] != inputs:
             self._stranded = inputs, classes_on_silent_devices(placement)
-        for name in self._stranded[1]:
+        return self._stranded[1]
+
+    def _stranded_conditions(self) -> Iterator[Condition]:
+        """Gateways before 0.4.0 have no census."""
+        for name in self._stranded_classes():
             yield codes.OBJECTS_UNCONFIRMED(f"objects of {name} may exist only on unreachable devices", subject=name)
 
     def layout_conditions(self) -> list[Condition]:

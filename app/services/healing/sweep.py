@@ -150,7 +150,8 @@ class GroupState:
     `lacks_fragments`: some are on no device, as opposed to misplaced. `is_verified`: see moved_fragments.py.
     `moves_ms`: when a node last reported progress in moving many fragments. `is_urgent`: it has critical blobs, and no
     repair was tried since they were counted; blobs that cannot be repaired must not hold up other groups.
-    `disks_survived`: of its weakest blob, under the same proviso. `swept_ms`: the date at which its last walk began. `doubts`: about blobs with too few fragments.
+    `disks_survived`: of its weakest blob, under the same proviso.
+    `swept_ms`: the date at which its last walk began. `doubts`: about blobs with too few fragments.
     `awaited`: the homes without room, if only they keep it from being repaired; `awaited_ms`: since when."""
 
     since_ms: int
