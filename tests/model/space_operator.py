@@ -16,8 +16,9 @@ STEPS_MAX = 40
 
 def restore_health(world, say):
     """Take the first step that is possible, wait until the background work has ended, and look again."""
+    has_waited = False
     for _ in range(STEPS_MAX):
-        world.settle()
+        world.settle(is_patient=has_waited)
         space_count.check_what_may_fail(world)
         space_count.check_uploads(world)
         verdict = world.status.verdict()
@@ -26,8 +27,9 @@ def restore_health(world, say):
             break
         refusals = []
         taken = next((step for step in steps if _is_taken(world, step, refusals)), None)
-        assert taken, f"no step helps: {[str(step.step) for step in steps]} {refusals}"
-        say(taken.text)
+        assert taken or not has_waited, f"no step helps: {[str(step.step) for step in steps]} {refusals}"
+        has_waited = not taken
+        say(taken.text if taken else "wait")
     else:
         raise AssertionError(f"the steps do not end: {steps[0].text}")
     remaining = [one for one in verdict.problems if one.code != codes.ZONE_TOLERANCE_LOW.code]  # the seed chose

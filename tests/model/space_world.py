@@ -6,6 +6,7 @@ healing_world.py for the rest.
 """
 
 import math
+import sys
 from collections import Counter
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
@@ -22,7 +23,6 @@ from app.core.health import codes
 from app.core.health.verdict import judge
 from app.core.limits import HEAL_WRITE_IN_PROGRESS_SECONDS
 from app.core.metadata_copies import CURRENT, MetadataCopies, Standby
-from app.core.placement import shared_disks
 from app.core.placement.cluster_map import (
     GROUP_ID_RANGE,
     IN,
@@ -34,7 +34,6 @@ from app.core.placement.cluster_map import (
 )
 from app.core.placement.local_disks import NODE_ID, profile_for_disks
 from app.ports.storage import DEVICE_DOWN, DEVICE_UP, ChunkStoreStats, DeviceHealth, PreparedDisk
-from app.services.cluster import availability, moves, status_facts
 from app.services.cluster.admin import ClusterStatus
 from app.services.cluster.changes import ClusterChanges
 from app.services.cluster.control_plane import HeartbeatRegistry, SilentNodeMonitor
@@ -59,8 +58,9 @@ TURNS = ("repair_queue", "compare", "repair", "rebalance")
 def small_chunks():
     """A SpaceWorld is used within this context."""
     with ExitStack() as stack:
-        for module in (limits, availability, moves, shared_disks, status_facts):
-            stack.enter_context(patch.object(module, "CHUNK_BYTES_MAX", FRAGMENT_BYTES))
+        for name, module in list(sys.modules.items()):
+            if name.startswith(("app.core.", "app.services.cluster.")) and hasattr(module, "CHUNK_BYTES_MAX"):
+                stack.enter_context(patch.object(module, "CHUNK_BYTES_MAX", FRAGMENT_BYTES))
         yield
 
 
@@ -239,10 +239,11 @@ class SpaceWorld(ChangingWorld):
     def _progress(self):
         return self.state.version, [(one.received, len(one.held_by_id)) for one in self.devices.values()]
 
-    def settle(self):
-        """Heal until nothing more happens, although the nodes have had time to try again."""
+    def settle(self, *, is_patient=False):
+        """Heal until nothing more happens for a minute, or with `is_patient` for longer than any pause of healing."""
+        pauses = (20, 40, *[limits.HEAL_SWEEP_SECONDS // 2] * 3 * is_patient)
         for _ in range(60):
-            if not (self.work() or self.work(40)):
+            if not any(map(self.work, pauses)):
                 return
         raise AssertionError("background work does not end")
 
