@@ -37,6 +37,9 @@ HOLD_SECONDS: Final = 10.0  # of good probes before the first return; doubles wi
 HOLD_SECONDS_MAX: Final = 640.0
 COMMIT_LATE_SECONDS: Final = 0.1  # of waiting for the other members; half of TCP's shortest retransmission timeout
 COMMIT_LATE_VALID_SECONDS: Final = 30.0  # as long as the probes that were bad at that time
+LASTING_LOSS: Final = "lasting_loss"
+"""The symptom of a link whose loss traffic could explain. It is reported, but is no reason for an accusation."""
+LASTING_LOSS_SECONDS: Final = 600.0
 _FORGIVEN_SECONDS: Final = 3600.0  # without an exclusion, after which the hold starts again at HOLD_SECONDS
 _RECOVERED_SECONDS: Final = 3.0  # of good probes, before an operator is told so
 _WINDOW_SECONDS: Final = 30.0
@@ -124,6 +127,7 @@ class Link:
     delays: tuple[float, ...] = ()  # seconds that each probe has cost; 0 unless it was bad, that is failed or late
     is_erratic: bool = False  # the probes show a symptom
     loss: float = 0.0  # the mean of the recent probes
+    lossy: Period = NEVER  # the latest period of packet loss, with no interruption longer than the window
     outage_s: float = 0.0  # for how long the peer has not responded at all
     absent_s: float = -math.inf  # when it was last outside Galera's cluster
     is_known: bool = False  # the last attempt was a probe, not a refusal or the response of an older release
@@ -199,7 +203,12 @@ def record(link: Link, probe: LinkSample | None) -> Link:
     late_s = probe.seconds - allowed_s if probe.reach is Reach.TRANSFER else PROBE_SECONDS_MAX
     delays = (*link.delays[expired:], late_s + _DELAY_SECONDS_MIN if late_s > 0 else 0.0)
     outage_s = link.outage_s + probe.seconds if probe.is_silent else 0.0
-    return _with_probes(replace(link, outage_s=outage_s, distance_s=distance_s, is_known=True), probes, delays)
+    link = _with_probes(replace(link, outage_s=outage_s, distance_s=distance_s, is_known=True), probes, delays)
+    if probe.ended_s - link.lossy.ended_s > _WINDOW_SECONDS:
+        link = replace(link, lossy=NEVER)
+    if link.loss > _LOSS_OF_HEALTHY and link.recent_bad:
+        link = replace(link, lossy=Period(probe.ended_s if link.lossy == NEVER else link.lossy.began_s, probe.ended_s))
+    return link
 
 
 def note_disks(
@@ -256,7 +265,12 @@ def review(
 
 def network_symptom(link: Link) -> str:
     """The current fault of a link, whether or not a member can be blamed for it. "" without one, and if the traffic at
-    either end explains it."""
+    either end explains it, unless packets have been lost for LASTING_LOSS_SECONDS."""
+    is_lasting = link.is_known and link.lossy.ended_s - link.lossy.began_s >= LASTING_LOSS_SECONDS
+    return _unexplained_symptom(link) or (LASTING_LOSS if is_lasting else "")
+
+
+def _unexplained_symptom(link: Link) -> str:
     if not link.is_disturbed:
         return ""
     link = _without_traffic(link, (probe.own_busy for probe in link.probes))
@@ -266,7 +280,7 @@ def network_symptom(link: Link) -> str:
 
 def is_congested(link: Link) -> bool:
     """Whether the link has the symptoms of a fault, but the traffic at either end explains them."""
-    return link.is_disturbed and _diagnose(link) is not Symptom.STARVED and not network_symptom(link)
+    return link.is_disturbed and _diagnose(link) is not Symptom.STARVED and not _unexplained_symptom(link)
 
 
 def seconds_until_return(link: Link, now_s: float) -> int | None:

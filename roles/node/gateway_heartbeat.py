@@ -4,7 +4,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import cached_property
 from time import monotonic
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from app.adapters.cluster.client import RemoteCluster
 from app.adapters.cluster.local import StateFileMirror
@@ -29,7 +29,7 @@ from app.core.placement.database_report import (
 )
 from app.core.placement.machine_check import MachineCheck
 from app.core.placement.savings import Savings
-from app.core.sick_members import describe_link
+from app.core.sick_members import LASTING_LOSS, describe_link
 from app.core.space.report import SpaceSummary
 from app.operations.clock import now_ms
 from app.operations.database.excluded_machines import ExcludedMachines
@@ -50,6 +50,8 @@ _WITHOUT_DATABASE = (
     codes.MASTER_KEY_MISMATCH,
     codes.CONTROL_STATE_OUTDATED,
 )
+
+_CHECK_CAPACITY: Final = "if the link is at its capacity, reduce its traffic or enlarge it; otherwise repair it"
 
 
 class GatewayHeartbeat:
@@ -112,7 +114,8 @@ class GatewayHeartbeat:
         yield from self.space.conditions()
         for member, links in self._bad_links.items():
             faults = " and a ".join(describe_link(peer, symptom) for peer, symptom in sorted(links.items()))
-            yield codes.DATABASE_LINK_BAD(f"database member {member} has a {faults}", subject=member)
+            remedy = _CHECK_CAPACITY if set(links.values()) == {LASTING_LOSS} else ""
+            yield codes.DATABASE_LINK_BAD(f"database member {member} has a {faults}", subject=member, remedy=remedy)
         for member, since_s in self._alone.items():
             message = f"the writes since {iso_extended(since_s)} are only on the disk of database member {member}"
             yield codes.DATABASE_ON_ONE_DISK(message, subject=member)

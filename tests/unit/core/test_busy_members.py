@@ -7,7 +7,7 @@ import pytest
 from app.adapters.galera.traffic_meter import TrafficMeter
 from app.core import sick_members
 from app.core.link_traffic import NEVER, Period, TrafficHistory
-from app.core.sick_members import HOLD_SECONDS, Link, LinkSample, Reach, Symptom
+from app.core.sick_members import HOLD_SECONDS, LASTING_LOSS, LASTING_LOSS_SECONDS, Link, LinkSample, Reach, Symptom
 
 FULL = 12_000_000  # bytes per second
 HEALTHY = LinkSample(0, 0.01, Reach.TRANSFER, 0.001, 0.001)
@@ -86,6 +86,28 @@ def test_a_busy_link_is_logged_as_congested():
     assert not sick_members.is_congested(watcher.links["c"])
     watcher.run(8, LOSSY, FULL)
     assert sick_members.is_congested(watcher.links["c"])
+
+
+@pytest.mark.parametrize("is_own_traffic", [False, True])
+def test_lasting_loss_on_a_busy_link_is_reported_until_it_ends_without_an_exclusion(is_own_traffic):
+    watcher = Watcher()
+    watcher.is_own_traffic, watcher.do_commits_wait = is_own_traffic, not is_own_traffic
+    for _ in range(int(LASTING_LOSS_SECONDS) // 20):
+        assert not watcher.reported
+        watcher.run(10, HEALTHY, 1_200_000)
+        watcher.run(10, LOSSY, 1_200_000)
+    watcher.run(20, LOSSY, 1_200_000)
+    assert (watcher.accusations, watcher.reported) == ([], {LASTING_LOSS})
+    watcher.run(40, HEALTHY, 1_200_000)
+    assert sick_members.network_symptom(watcher.links["c"]) == ""
+
+
+@pytest.mark.parametrize("samples", [[LOSSY] * 400 + [HEALTHY] * 45, [QUEUED] * 400], ids=["with pauses", "lossless"])
+def test_link_that_is_often_full_has_no_lasting_loss(samples):
+    watcher = Watcher()
+    for sample in samples * 2:
+        watcher.run(1, sample, FULL)
+    assert not watcher.reported
 
 
 def test_a_queue_that_is_too_long_for_any_probe_is_no_outage():

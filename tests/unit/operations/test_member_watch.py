@@ -12,10 +12,11 @@ from app.cli.serve import database_member
 from app.core.database_members import Phase, Report
 from app.core.errors import Unavailable
 from app.core.limits import GIB
-from app.core.sick_members import LinkSample, Reach, Symptom, Vote, record
+from app.core.sick_members import LASTING_LOSS, LinkSample, Reach, Symptom, Vote, record
 from app.operations.database import member_watch
 from app.operations.database.member_watch import MemberWatch
 from app.runtime.telemetry import tolerated
+from roles.node.gateway_heartbeat import GatewayHeartbeat
 
 
 def test_failed_eviction_is_logged_at_once_and_the_gateways_are_still_informed(capfd):
@@ -111,3 +112,11 @@ def test_the_list_of_members_shows_the_space_that_a_full_one_needs(returning, de
     running = Report("a", ("a", "c"), Phase.SYNCED, excluded={"c": Symptom.DISK_FULL}, returning=returning)
     full = Report("c", ("a", "c"), Phase.WAITING, bytes_free=0, bytes_total=100 * GIB)
     assert database_member._exclusion_detail("c", {"a": running, "c": full}).startswith(detail)
+
+
+@pytest.mark.parametrize(("symptom", "step"), [(LASTING_LOSS, "if the link is at its capacity"), ("mtu", "repair")])
+def test_gateway_reports_a_bad_link_with_the_step_for_its_symptom(symptom, step):
+    gateway = Mock(space=Mock(conditions=tuple), _bad_links={"a": {"c": symptom}}, _alone={})
+    (condition,) = GatewayHeartbeat.database_conditions(gateway)
+    assert (condition.code, condition.subject, symptom in condition.message) == ("database_link_bad", "a", True)
+    assert condition.remedy.startswith(step)
