@@ -23,8 +23,9 @@ from app.backup.procedures.chunk_restore import ChunkRestore
 from app.backup.procedures.restore_source import RestoreRequest, open_backup
 from app.backup.procedures.source import MetadataSource
 from app.backup.procedures.sql_loading import SqlTarget
+from app.backup.rules.manifests import copy_name
 from app.backup.rules.progress import Progress
-from app.backup.stores import shard_snapshots
+from app.backup.stores import contents, shard_snapshots
 from app.backup.stores.blocks import BlockStore
 from app.backup.stores.catalog import Catalog
 from app.backup.stores.chunk_map import ChunkMap
@@ -40,6 +41,7 @@ from app.core.model import ChunkEntry, Content, Task, make_id
 from app.core.partitions import beside, in_partition, parse_shards, partition_digest, partition_of
 from app.core.placement.cluster_map import EMPTY_PLACEMENT
 from app.core.s3.tiers import MOVE_QUEUE
+from app.operations.clock import now_ms
 from app.operations.database.gateway_database import RememberedMark
 from app.ports.metadata import Commit
 from app.ports.storage import BlobName
@@ -248,6 +250,26 @@ def test_gateway_without_a_mirror_does_not_reuse_the_damaged_blocks_of_the_last_
 
     with closing(SqliteStore(site.restore_to_file(chunks := MemoryStore()))) as store:
         assert read_objects(store, chunks) == site.objects
+
+
+def test_gateway_without_a_mirror_dates_its_backup_after_reading_the_last_one(site, monkeypatch):
+    def assemble_slowly(*arguments):
+        assemble(*arguments)
+        began_ms = now_ms()
+        wait_until(lambda: now_ms() > began_ms)
+        read_ms.append(now_ms())
+
+    assemble, read_ms, server = contents.assemble_file, [], site.server
+    server.back_up()
+    (site.root / "data/backup-cache/mirror.db").unlink()
+    monkeypatch.setattr(contents, "assemble_file", assemble_slowly)
+
+    job = server.wait(server.writer.start_backup(server.writer.destination("")))
+
+    assert job.started_ms < read_ms[0] <= job.created_ms
+    assert job.result["name"] == copy_name(job.created_ms, 2)
+    with closing(SqliteStore(site.restore_to_file(MemoryStore()))) as store:
+        assert read_holds(store)[-1].created_ms == job.created_ms
 
 
 def test_full_backup_follows_changes_and_restores_into_sqlite_and_any_shards(site):

@@ -21,7 +21,8 @@ _CHECKPOINTS = "/checkpoints"
 class JobShape(Shape):
     """A checkpoint, backup or prune. `state`: running, done or failed. `done_bytes`, `total_bytes`: progress of the
     current `phase`; the total is 0 if unknown. `result`: what was created or deleted. `waiting`: the outage of the
-    destination that the job waits out, else an empty string. `node`: the gateway that runs it."""
+    destination that the job waits out, else an empty string. `node`: the gateway that runs it. `created_ms`: the date
+    of the backup or checkpoint, which is when its snapshot was opened; 0 without one."""
 
     job_id: str
     kind: str
@@ -31,6 +32,7 @@ class JobShape(Shape):
     done_bytes: int
     total_bytes: int
     started_ms: int
+    created_ms: int
     finished_ms: int
     error: str
     waiting: str
@@ -291,6 +293,7 @@ def _job_shape(job: BackupJob) -> JobShape:
         done_bytes=job.progress.done_bytes,
         total_bytes=job.progress.total_bytes,
         started_ms=job.started_ms,
+        created_ms=job.created_ms,
         finished_ms=job.finished_ms,
         error=job.error,
         waiting=job.waiting,

@@ -202,10 +202,12 @@ class Checkpoints:
         with self._source.workspace("checkpoint") as (_, offload):
             known = self._list(offload, limits.SPIN_UP_SECONDS_MAX)
             sequence = 1 + max((each.manifest.sequence for each in known), default=0)
-            name, (roots, wanted) = copy_name(job.started_ms, sequence), self._targets()
+            roots, wanted = self._targets()
             # Twice the reserve stays free, so that a checkpoint never makes uploads fail.
             space = 2 * self._settings.disk_reserve_bytes, self._settings.checkpoint_space_percent
-            plan = CheckpointPlan(name, job.started_ms, self._source.database_id, *space, verifies_all)
+            plan = CheckpointPlan(
+                copy_name(job.started_ms, sequence), job.started_ms, self._source.database_id, *space, verifies_all
+            )
             copies = CheckpointCopies(plan, job.should_stop)
             try:
                 job.progress.begin("verifying the previous checkpoint")
@@ -213,6 +215,7 @@ class Checkpoints:
                 written = self._write(job, sequence, copies, offload)
             finally:
                 offload.call(copies.close)
+            name = copy_name(job.created_ms, sequence)
             self._failed_roots = (self._failed_roots | copies.failures.keys()) - written.keys()
             self._list(offload)
             if written:
@@ -236,7 +239,11 @@ class Checkpoints:
         self, job: BackupJob, sequence: int, copies: CheckpointCopies, offload: ThreadPool
     ) -> dict[Path, CheckpointManifest]:
         began = time.monotonic()
-        with self._source.copy(job, offload) as copy:
+
+        def set_date() -> None:
+            job.created_ms = now_ms()
+
+        with self._source.copy(job, offload, on_opening=set_date) as copy:
             job.progress.begin("writing", copy.database.file_bytes)
             while count := offload.call(copies.copy_next, copy.snapshot.read):
                 job.progress.advance(count)
@@ -257,9 +264,9 @@ class Checkpoints:
     def _manifest(self, job: BackupJob, copy: MetadataCopy, sequence: int, duration_ms: int) -> CheckpointManifest:
         root = root_account(copy.state)
         return CheckpointManifest(
-            copy_name(job.started_ms, sequence),
+            copy_name(job.created_ms, sequence),
             sequence,
-            job.started_ms,
+            job.created_ms,
             copy.master_keys,
             copy.summary(),
             "" if root is None else root.canonical_id,

@@ -172,15 +172,13 @@ class DatabaseBackups:
                 archive = self._archive(repository, renew)
                 archive.remove_unused_parts(lock)
                 damage_report = repository.damage_report()
-                began_ms, interval_s = now_ms(), self._settings.database_backup_interval_s
+                interval_s = self._settings.database_backup_interval_s
                 wanted = Hold(
-                    str(destination), place_of(repository), began_ms, interval_s, self._is_scheduled(destination)
+                    str(destination), place_of(repository), now_ms(), interval_s, self._is_scheduled(destination)
                 )
                 hold = BackupHold(self._deps.store, CLOCK_AND_IDS, wanted)
                 with hold.writing():
-                    manifest = self._write(
-                        repository, archive, mark.database_id, began_ms, partial(self._narrow, hold, lock)
-                    )
+                    manifest = self._write(repository, archive, mark.database_id, hold, lock)
                     archive.verify(manifest)
                     lock.confirm()
                 archive.commit(manifest, lock)
@@ -204,14 +202,16 @@ class DatabaseBackups:
         repository: Repository,
         archive: DatabaseArchive,
         database_id: str,
-        began_ms: int,
-        on_snapshot: Callable[[DatabaseSnapshot], object],
+        hold: BackupHold,
+        lock: DestinationLock,
     ) -> DatabaseManifest:
         sequence = 1 + max((one.sequence for one in list_database_backups(repository.files).backups), default=0)
+        began_ms = now_ms()  # after the last wait for the destination
+        hold.set_date(began_ms)
         with verified_snapshot(self._settings, self._deps.expected()) as (snapshot, mark):
             if mark.database_id != database_id:
                 raise WrongDatabase("the database was replaced during the backup")
-            on_snapshot(snapshot)
+            self._narrow(hold, lock, snapshot)
             name, backup_id = copy_name(began_ms, sequence), os.urandom(16).hex()
             begun = DatabaseManifest(name, sequence, began_ms, backup_id, database_id, mark.position, snapshot.schema)
             return archive.write(begun, snapshot.lines(migrations.mysql_tables(snapshot.schema)))

@@ -14,6 +14,7 @@ from app.backup.stores.shard_snapshots import DatabaseSnapshot
 from app.backup.stores.snapshot import SqliteSnapshot, translating_sqlite_errors
 from app.core import limits
 from app.core.cluster import ClusterState
+from app.core.cluster.database import DatabaseMark
 from app.core.errors import Corrupt, Full, StoreError, Unavailable
 from app.operations.clock import now_ms
 from app.operations.database.gateway_database import RememberedMark
@@ -39,17 +40,19 @@ class MirrorUpdate:
         holder = f"backup on {settings.node_id}"
         self._lease = Lease(store, BACKUP_LEASE, holder, now_ms, limits.BACKUP_LOCK_SECONDS * 1000)
 
-    def run(self, state: ClusterState, seed: Callable[[Path], object]) -> DatabaseSummary:
+    def run(
+        self, state: ClusterState, seed: Callable[[Path], object], on_opening: Callable[[], object]
+    ) -> DatabaseSummary:
         """Update and verify the copy. A damaged one is rebuilt. `seed` writes the database of the last backup, so that
-        a node without a copy shares its blocks. Raises StoreError, OSError."""
+        a node without a copy shares its blocks. `on_opening`: as in MetadataSource.copy. Raises StoreError, OSError."""
         self._path.parent.mkdir(mode=0o700, exist_ok=True)
         with warn_on_error("backup cache rebuilt", Corrupt), self._discarding():
             if not self._path.exists():
                 seed(self._path)
             if self._path.exists():
-                return self._update(state)
+                return self._update(state, on_opening)
         with self._discarding():
-            return self._update(state)
+            return self._update(state, on_opening)
 
     @contextmanager
     def _discarding(self) -> Iterator[None]:
@@ -61,7 +64,7 @@ class MirrorUpdate:
                 self._offload.call(path.unlink)
             raise
 
-    def _update(self, state: ClusterState) -> DatabaseSummary:
+    def _update(self, state: ClusterState, on_opening: Callable[[], object]) -> DatabaseSummary:
         self._job.progress.begin("reading the database")
         try:
             self._offload.call(migrate_sqlite, self._path)
@@ -70,7 +73,7 @@ class MirrorUpdate:
         expected = RememberedMark(self._settings).expected(state)
         with (
             self._delaying_migrations(),
-            verified_snapshot(self._settings, expected) as (snapshot, _),
+            self._snapshot(expected, on_opening) as snapshot,
             closing(open_mirror(self._path)) as db,
         ):
             if snapshot.schema != len(load_migrations("mysql")):
@@ -84,6 +87,12 @@ class MirrorUpdate:
         self._job.progress.begin("checking the database")
         with closing(SqliteSnapshot(self._path)) as copy:
             return self._offload.call(copy.verify, self._job.should_stop)
+
+    @contextmanager
+    def _snapshot(self, expected: DatabaseMark, on_opening: Callable[[], object]) -> Iterator[DatabaseSnapshot]:
+        on_opening()
+        with verified_snapshot(self._settings, expected) as (snapshot, _):
+            yield snapshot
 
     def _update_table(self, snapshot: DatabaseSnapshot, db: sqlite3.Connection, table: str) -> None:
         layout = table_layout(db, table)

@@ -252,9 +252,6 @@ class ServerBackups:
         with self._session(job, destination, initialize=initialize) as session:
             self.heartbeats.before_backup(job.destination, session.repository)
             self.history.record_schedule()
-            # The backup is dated like its objects, and not before a wait for the destination.
-            date = trusted_date()
-            job.started_ms = date.now_ms if date.jump_ms < 0 else now_ms()
             hold = self._new_hold(job, session.repository)
             with hold.writing():
                 writer, manifest = self._write(job, session, hold)
@@ -280,7 +277,7 @@ class ServerBackups:
 
     def _new_hold(self, job: BackupJob, repository: Repository) -> BackupHold:
         interval_s = self._settings.server_backup_interval_s
-        hold = Hold(job.destination, place_of(repository), job.started_ms, interval_s, self._is_metadata_only(job))
+        hold = Hold(job.destination, place_of(repository), _date_ms(), interval_s, self._is_metadata_only(job))
         return BackupHold(self._source.store, CLOCK_AND_IDS, hold)
 
     def _write(self, job: BackupJob, session: BackupSession, hold: BackupHold) -> tuple[BackupWriter, BackupManifest]:
@@ -296,14 +293,18 @@ class ServerBackups:
                 finally:
                     session.blocks.record_damage()  # the next run has a copy, and would not find it again
 
-        with self._source.copy(job, session.offload, seed) as copy:
+        def set_date() -> None:
+            job.created_ms = _date_ms()
+            hold.set_date(job.created_ms)
+
+        with self._source.copy(job, session.offload, seed, set_date) as copy:
             hold.snapshot_opened(_blob_ids(copy, job, session))
             sequence = backups[0].sequence + 1 if backups else 1
             watch = TurnoverWatch(job, session.repository, backups)
             watch.compare(copy, sequence, settings.server_backup_interval_s, session.offload)
             spend = self._pace(job, session.lock)
             writer = BackupWriter(copy, session.blocks, self._opener, session.offload, job.progress, spend.spend)
-            manifest = writer.write(job.started_ms, sequence, metadata_only=metadata_only)
+            manifest = writer.write(job.created_ms, sequence, metadata_only=metadata_only)
         lacking = contents.update_inventory(session.repository, session.blocks, job.progress)
         _require_restorable(job, session, manifest)
         session.lock.confirm()
@@ -386,6 +387,12 @@ class ServerBackups:
         }
         if session.blocks.retained_bytes:
             job.warn(RETAINED_ADVICE)
+
+
+def _date_ms() -> int:
+    """A backup is dated like its objects."""
+    date = trusted_date()
+    return date.now_ms if date.jump_ms < 0 else now_ms()
 
 
 def _require_restorable(job: BackupJob, session: BackupSession, manifest: BackupManifest) -> None:

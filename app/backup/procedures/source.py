@@ -3,7 +3,7 @@
 import os
 import shutil
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import closing, contextmanager
+from contextlib import AbstractContextManager, closing, contextmanager
 from dataclasses import replace
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -37,6 +37,7 @@ from app.services.lookups import read_note
 
 CACHE_FOLDER: Final = "backup-cache"  # of the data directory
 _SPACE_CHECK_SECONDS: Final = 0.1
+_Opened = AbstractContextManager[tuple[LiveSnapshot | MirrorSnapshot, DatabaseSummary]]
 
 
 class MetadataCopy(NamedTuple):
@@ -110,11 +111,20 @@ class MetadataSource:
 
     @contextmanager
     def copy(
-        self, job: BackupJob, offload: ThreadPool, seed: Callable[[Path], object] = do_nothing
+        self,
+        job: BackupJob,
+        offload: ThreadPool,
+        seed: Callable[[Path], object] = do_nothing,
+        on_opening: Callable[[], object] = do_nothing,
     ) -> Iterator[MetadataCopy]:
-        """Open and verify a snapshot. `seed`: see MirrorUpdate. Raises StoreError; damage to an SQLite database is also
-        reported, and pauses garbage collection."""
-        opened = self._mirrored(job, offload, seed) if self._file is None else self._live(job, offload, self._file)
+        """Open and verify a snapshot. `seed`: see MirrorUpdate. `on_opening` is called after all preparations, just
+        before the snapshot is opened; again if that is repeated. Raises StoreError; damage to an SQLite database is
+        also reported, and pauses garbage collection."""
+        if self._file is None:
+            opened: _Opened = self._mirrored(job, offload, seed, on_opening)
+        else:
+            on_opening()
+            opened = self._live(job, offload, self._file)
         with opened as (snapshot, summary):
             # After the database, so that the state has every account, key and profile that the database refers to.
             try:
@@ -133,11 +143,12 @@ class MetadataSource:
 
     @contextmanager
     def _mirrored(
-        self, job: BackupJob, offload: ThreadPool, seed: Callable[[Path], object]
+        self, job: BackupJob, offload: ThreadPool, seed: Callable[[Path], object], on_opening: Callable[[], object]
     ) -> Iterator[tuple[MirrorSnapshot, DatabaseSummary]]:
         from app.backup.procedures.mirroring import MirrorUpdate  # 11 MiB that a node on SQLite does not need
 
-        summary = MirrorUpdate(self.settings, self.store, self._mirror, job, offload).run(self.cluster.state(), seed)
+        update = MirrorUpdate(self.settings, self.store, self._mirror, job, offload)
+        summary = update.run(self.cluster.state(), seed, on_opening)
         with closing(MirrorSnapshot(self._mirror)) as snapshot:
             yield snapshot, summary
 

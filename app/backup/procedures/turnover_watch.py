@@ -41,7 +41,7 @@ class TurnoverWatch:
         job.progress.begin("comparing with the previous backup")
         sample = offload.call(copy.snapshot.sample, copy.database, job.should_stop)
         contents = BackupContents(
-            sequence, job.started_ms, copy.database.objects, copy.database.object_bytes, tuple(sample)
+            sequence, job.created_ms, copy.database.objects, copy.database.object_bytes, tuple(sample)
         )
 
         def missing(versions: Sequence[SampledVersion]) -> Sequence[SampledVersion]:

@@ -22,7 +22,8 @@ class BackupJob:
     """One run of a backup or checkpoint operation.
 
     `result`: JSON values; a failed job may have a partial one. `error`: why it failed. `waiting`: the outage that
-    it waits out. `node`: the gateway that runs it.
+    it waits out. `node`: the gateway that runs it. `created_ms`: the date of its backup or checkpoint, which is when
+    the snapshot was opened; 0 before that.
     """
 
     job_id: str
@@ -37,6 +38,7 @@ class BackupJob:
     result: Mapping[str, Any] = field(default_factory=dict)
     waiting: str = ""
     node: str = ""
+    created_ms: int = 0
     is_cancelled: bool = False
     _progressed_ms: int = 0
 

@@ -113,7 +113,7 @@ class SharedBackupJobs(BackupJobs):
         others = [each for each in self._published() if each["job_id"] != job.job_id]
         own = {name: getattr(job, name) for name in _FIELDS}
         own |= {name: getattr(job.progress, name) for name in _PROGRESS_FIELDS}
-        own |= {"node": self._node_id, "published_ms": self._sources.now_ms()}
+        own |= {"node": self._node_id, "created_ms": job.created_ms, "published_ms": self._sources.now_ms()}
         self._store.note_put(JOBS_NOTE, json.dumps([own, *others][:JOBS_REMEMBERED]).encode())
         return True
 
@@ -122,6 +122,7 @@ class SharedBackupJobs(BackupJobs):
 
     def _decode(self, fields: dict[str, Any]) -> BackupJob:
         job = BackupJob(now_ms=self._sources.now_ms, node=fields["node"], **{name: fields[name] for name in _FIELDS})
+        job.created_ms = fields.get("created_ms", 0)  # release 0.6.0 does not publish it
         for name in _PROGRESS_FIELDS:
             setattr(job.progress, name, fields[name])
         is_silent = abs(self._sources.now_ms() - fields["published_ms"]) > _LEASE_MS

@@ -33,6 +33,7 @@ _NO_LINKS: Final = (errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS, errno.EMLINK, e
 class CheckpointPlan(NamedTuple):
     """The parameters of all copies of one checkpoint.
 
+    `name`, `created_ms`: of its layer. The checkpoint itself is dated later, when its snapshot is opened.
     `free_bytes_min`, `percent`: limits for each disk. `verifies_all`: read all shared layers, even if that is not due.
     """
 
@@ -113,7 +114,7 @@ class CheckpointWriter:
             self._verify_file(self._partial / name, blake3(data).hexdigest())
         sync_directory(self._partial)
         self._step()
-        self._partial.rename(self._partial.with_name(plan.name))
+        self._partial.rename(self._partial.with_name(manifest.name))
         sync_directory(self._partial.parent)
         self._thin(0)
         return manifest

@@ -215,6 +215,13 @@ class BackupHold:
             done.set()
             renewing.join()
 
+    def set_date(self, created_ms: int) -> None:
+        """Just before the snapshot is opened. The date ties the hold to its manifest, also in a restored database."""
+        self._require_unbroken()
+        self._hold = self._hold._replace(created_ms=created_ms)
+        self._latest_ms = max(self._latest_ms, created_ms)
+        self._save()
+
     def snapshot_opened(self, blob_ids: Iterable[BlobId]) -> None:
         """Stop holding data that is written from now on. `blob_ids`: those of all chunks in the snapshot."""
         now_ms = self._now_ms()

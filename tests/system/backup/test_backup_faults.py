@@ -148,6 +148,7 @@ def test_backup_waits_for_minio_and_a_prune_reports_retained_versions(tmp_path, 
         minio.start()
         assert result()["copied_chunks"] == 1
         assert zapfs_json(server, "backup", "list", url)["backups"][0]["created_ms"] >= unreachable_ms
+        assert newest_job(server)["started_ms"] < unreachable_ms <= newest_job(server)["created_ms"]
         run("/prune")
         assert (result()["freed_bytes"] >= MIB, result()["retained_bytes"]) == (True, 0)
         minio.client().put_bucket_versioning(Bucket=BUCKET, VersioningConfiguration={"Status": "Enabled"})

@@ -19,7 +19,8 @@ def with_attempts(status: Mapping[str, Any]) -> dict[str, Any]:
     """The status of server backups with `failure`, the error of the last attempt. The API's `last_ms` covers only the
     scheduled destination, so without one it is that of the last manual backup."""
     ended = [job for job in status["jobs"] if job["kind"] == "backup" and job["state"] != "running"]
-    manual_ms = next((job["started_ms"] for job in ended if job["state"] == "done"), status.get("protected_ms", 0))
+    dates = (job.get("created_ms") or job["started_ms"] for job in ended if job["state"] == "done")  # 0.6.0 has none
+    manual_ms = next(dates, status.get("protected_ms", 0))
     return {
         **status,
         "last_ms": status["last_ms"] if status["destination"] else manual_ms,
