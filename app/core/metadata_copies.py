@@ -22,6 +22,30 @@ class Standby:
 
 
 @dataclass(frozen=True, slots=True)
+class Remains:
+    """A dropped standby that needs an operator.
+
+    - `path`: its directory, which has other files too. `folders`: what belongs to the copy.
+    - `problem`: why it is kept, as the rest of a sentence about it. "" for an earlier state of the database, which is
+      kept because no replacement fits.
+    - `is_in_the_way`: a replacement would fit without it.
+    """
+
+    path: str
+    folders: tuple[str, ...]
+    problem: str = ""
+    is_in_the_way: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class StandbySpace:
+    """What the standbys need from an operator. `nearly_full`: those that are filling their disks and cannot move."""
+
+    nearly_full: tuple[str, ...] = ()
+    remains: tuple[Remains, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
 class MetadataCopies:
     """The status of a server's database and standbys.
 
@@ -38,6 +62,7 @@ class MetadataCopies:
     set_aside: tuple[str, ...] = ()
     verified_ms: int = 0
     standby_failure: str = ""
+    standby_space: StandbySpace = StandbySpace()
 
     @property
     def losses_survived(self) -> int:

@@ -17,12 +17,17 @@ from app.adapters.standby.link import COMPLETE, StandbyLink, commits_stopped, re
 from app.adapters.standby.log_files import CURRENT, DATABASE_FOLDER, LogFiles
 from app.adapters.standby.page_scrub import PageScrub
 from app.adapters.standby.page_sums import SUFFIX
+from app.adapters.standby.space_report import record_space
 from app.core.callbacks import do_nothing
 from app.core.cluster import ClusterState
 from app.core.errors import StoreError
+from app.core.health.database_space import sqlite_floor
 from app.core.limits import COPY_AT_START_BYTES_MAX, COPY_RETRY_SECONDS, COPY_STUCK_SECONDS_MAX, SCRUB_PAGES_PER_SECOND
+from app.core.metadata_copies import StandbySpace
 from app.operations.database import absent_disks, database_run, standbys
 from app.operations.database.scrub_schedule import Activity, ScrubSchedule
+from app.operations.database.standby_remains import StandbyRemains
+from app.operations.database.standby_room import measure_free
 from app.operations.database.standbys import StandbyTarget
 from app.operations.database.state_files import CHECKED
 from app.operations.node.data_dir import DataDir
@@ -52,11 +57,12 @@ def prepare_standbys(settings: NodeOptions, warn: Callable[[str], object]) -> No
         return
     _review_places(directory)
     state = StateFileFollower(directory.cluster).state()
-    targets = standbys.choose_targets(directory, state)
+    targets = standbys.choose_targets(settings, state)
     used = {directory.root.parent, *(target.path.parent for target in targets)}
     unused = [each for each in settings.standby_dirs if Path(each) not in used]
     if unused and len(settings.standby_dirs) - len(unused) < standbys.standbys_wanted(state):
-        warn(f"warning: no standby in {', '.join(unused)}: each of standby_dirs must exist on a separate disk")
+        rule = "each of standby_dirs must exist on a separate disk with enough free space"
+        warn(f"warning: no standby in {', '.join(unused)}: {rule}")
     if directory.database.stat().st_size > COPY_AT_START_BYTES_MAX:
         return
     present = {standby.place for standby in read_link(directory.database).standbys}
@@ -193,7 +199,7 @@ def _apply_and_verify(standby: StandbyLink, schedule: ScrubSchedule, throttle: T
 
 
 class StandbyPlacement:
-    """Creates missing standbys, then retires those that are no longer needed."""
+    """Creates missing standbys, then retires those that are no longer needed, and deletes those that were dropped."""
 
     def __init__(self, settings: NodeOptions, log: Log) -> None:
         self._settings = settings
@@ -202,6 +208,7 @@ class StandbyPlacement:
         self._cluster: StateFileFollower | None = None  # read by a step, because the disk may hang
         self._next = 0.0
         self._tried: dict[Path, float] = {}
+        self._remains = StandbyRemains(settings, log)
         self._is_alone = False
 
     def successor(self) -> "StandbyPlacement":
@@ -209,6 +216,7 @@ class StandbyPlacement:
         tried, so that it prefers others. Accesses no disk."""
         successor = StandbyPlacement(self._settings, self._log)
         successor._tried = self._tried.copy()
+        successor._remains = self._remains.successor()
         return successor
 
     def close(self) -> None:
@@ -228,16 +236,24 @@ class StandbyPlacement:
         present = {standby.place: standby for standby in read_link(self._directory.database).standbys}
         in_use = {Path(standby.target) for standby in present.values() if standby.phase == COMPLETE}
         failed = {path for path, when in self._tried.items() if now - when < COPY_RETRY_SECONDS} - in_use
-        targets = standbys.choose_targets(self._directory, state, failed)
+        targets = standbys.choose_targets(self._settings, state, failed)
         self._report_alone(is_alone=not targets and not present)
         missing = [target for target in targets if target.path not in in_use]
         if target := next((each for each in missing if each.path not in failed), None):
             if target.place in present:  # its creation hangs
                 standbys.end_standby(self._directory, present[target.place].attempt)
             self._create(target, throttle)
-        elif not missing and targets:
+            return
+        if not missing and targets:
             wanted = {target.place for target in targets}
             self._retire([each for each in present.values() if each.place not in wanted], targets, state)
+        staying = [each.path for each in targets if each.path in in_use]
+        remains = self._remains.review(state, failed, throttle.spend)
+        record_space(self._directory.root, StandbySpace(self._nearly_full(staying), remains))
+
+    def _nearly_full(self, places: list[Path]) -> tuple[str, ...]:
+        floor = sqlite_floor(self._settings.disk_reserve_bytes)
+        return tuple(str(path) for path in places if (free := measure_free(path)) is not None and free < floor)
 
     def _report_alone(self, *, is_alone: bool) -> None:
         if is_alone and not self._is_alone:

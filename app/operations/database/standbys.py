@@ -8,10 +8,11 @@ Manual: docs/internals/standbys.md.
 import os
 import shutil
 import sqlite3
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterator
 from contextlib import closing
 from dataclasses import replace
 from functools import partial
+from itertools import chain
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -36,6 +37,7 @@ from app.core.placement.cluster_map import DRAINING, OUT
 from app.operations.clock import now_ms
 from app.operations.database import state_files
 from app.operations.database.database_run import new_id
+from app.operations.database.standby_room import by_room
 from app.operations.node import server_places
 from app.operations.node.data_dir import DataDir
 from app.operations.options import NodeOptions
@@ -46,8 +48,10 @@ from app.runtime.abandonment import Abandoned, stop_if_abandoned
 from app.runtime.side_thread import call_within, require_writable
 from app.runtime.telemetry.tolerated import warn, warn_on_error
 
-_PREVIOUS: Final = f"{DATABASE_FOLDER}.previous"
+PREVIOUS: Final = f"{DATABASE_FOLDER}.previous"
 """An outdated standby, until the new one in its place is complete."""
+REMOVED: Final = f"{DATABASE_FOLDER}.removed"
+"""A copy that is being deleted."""
 
 
 class StandbyTarget(NamedTuple):
@@ -63,42 +67,56 @@ def standbys_wanted(state: ClusterState) -> int:
     return min(STANDBYS_MAX, max([1, *(profile.width - profile.needed for profile in profiles)]))
 
 
-def choose_targets(directory: DataDir, state: ClusterState, failed: Collection[Path] = ()) -> list[StandbyTarget]:
+def choose_targets(settings: NodeOptions, state: ClusterState, failed: Collection[Path] = ()) -> list[StandbyTarget]:
     """Where the standbys belong: each on physical disks of its own, not on a disk that is being removed. First is the
-    configured data directory, to which the next start returns; then `standby_dirs`; then present standbys; `failed`
-    ones come last. Accesses no disk while nothing has to change. Raises OSError, StoreError."""
-    record, link = _own_record(directory), read_link(directory.database)
+    configured data directory, to which the next start returns; then `standby_dirs`; then present standbys. Places that
+    lack room follow those, and `failed` ones come last. Accesses no disk while nothing has to change. Raises OSError,
+    StoreError."""
+    directory = DataDir(settings.data_dir)
+    record, link = own_record(directory), read_link(directory.database)
     usable = _usable_devices(directory, state)
     update = partial(server_places.with_devices, paths=set(_device_places(directory)), new_id=new_id)
     if usable and update(record) != record:
         with commits_stopped(directory.database):
             record = records.change_record(directory.root, update)
-    places = [StandbyTarget(place, record.path_of(place)) for place in record.places if place != record.database]
-    usable |= _standby_dirs(directory, record)
-    places = [one for one in places if one.path in usable or not record.places[one.place].is_device]
-    places.sort(key=lambda one: (not record.places[one.place].is_preferred, one.place not in record.standbys))
-    places.sort(key=lambda one: (one.path in failed, one.path in usable))
     targets: list[StandbyTarget] = []
     taken = physical_disks.backing_of(directory.root).disks
     unusable = ""
-    for target in places:
-        if len(targets) < standbys_wanted(state):
-            try:
-                disks = call_within(PLACE_SECONDS_MAX, physical_disks.backing_of, target.path).disks
-                if taken.isdisjoint(disks) and _is_available(target, record, link.database_id):
-                    targets.append(target)
-                    taken |= disks
-            except (OSError, Corrupt) as error:
-                unusable = f"{target.path} cannot hold a standby: {error}"
-                warn("directory unusable for a standby", error, path=str(target.path))
+    for target in _candidates(settings, record, usable, failed):
+        try:
+            disks = call_within(PLACE_SECONDS_MAX, physical_disks.backing_of, target.path).disks
+            if taken.isdisjoint(disks) and _is_available(target, record, link.database_id):
+                targets.append(target)
+                taken |= disks
+        except (OSError, Corrupt) as error:
+            unusable = f"{target.path} cannot hold a standby: {error}"
+            warn("directory unusable for a standby", error, path=str(target.path))
+        if len(targets) == standbys_wanted(state):
+            break
     if unusable and not targets:
         record_failure(directory.root, unusable)
     return targets
 
 
+def _candidates(
+    settings: NodeOptions, record: ServerRecord, devices: set[Path], failed: Collection[Path]
+) -> Iterator[StandbyTarget]:
+    """The places in the order of `choose_targets`. `devices`: those of the usable devices."""
+    ids = {record.path_of(place): place for place in record.places if place != record.database}
+    usable = devices | _standby_dirs(DataDir(settings.data_dir), record)
+    present = set(map(record.path_of, record.standbys))
+    home = [path for path in ids if path not in usable and not record.places[ids[path]].is_device]
+    others = [path for path in ids if path in usable]
+    others.sort(key=lambda path: (not record.places[ids[path]].is_preferred, path not in present))
+    for has_failed in (False, True):
+        first, rest = ([path for path in paths if (path in failed) == has_failed] for paths in (home, others))
+        for path in chain(first, by_room(settings, rest, present, devices)):
+            yield StandbyTarget(ids[path], path)
+
+
 def is_usable(directory: DataDir, state: ClusterState, standby: StandbyLink) -> bool:
     """False for a standby on a disk that is being removed. Raises OSError, StoreError."""
-    record = _own_record(directory)
+    record = own_record(directory)
     place = record.places[standby.place]
     return not place.is_device or Path(place.path) in _usable_devices(directory, state) | _standby_dirs(
         directory, record
@@ -124,7 +142,8 @@ def _device_places(directory: DataDir) -> dict[Path, str]:
     }
 
 
-def _own_record(directory: DataDir) -> ServerRecord:
+def own_record(directory: DataDir) -> ServerRecord:
+    """The record beside the database. Raises OSError, StoreError."""
     found = records.read_record(directory.root)
     if found is None:
         raise Unavailable(f"{directory.root / records.RECORD_FILE} is missing")
@@ -146,7 +165,7 @@ def create_standby(settings: NodeOptions, target: StandbyTarget, spend: Callable
     there is set aside, and its new directory returned. Raises OSError, StoreError."""
     database = DataDir(settings.data_dir).database
     try:
-        _require_space(settings, target.path, database)
+        _require_space(settings, target.path)
         kept = _make_room(target.path, database)
         stop_if_abandoned()
         for folder in (CONTROL_STATE, SECRETS):
@@ -156,15 +175,21 @@ def create_standby(settings: NodeOptions, target: StandbyTarget, spend: Callable
         record_failure(settings.data_dir, f"no standby could be created in {target.path}: {error}")
         raise
     record_failure(settings.data_dir, "")
-    _remove(target.path / _PREVIOUS)
+    for name in (PREVIOUS, REMOVED):
+        _remove(target.path / name)
     return kept
 
 
-def _require_space(settings: NodeOptions, place: Path, database: Path) -> None:
-    """Raise Full unless a server could run on the copy. What an interrupted attempt has copied is reused."""
+def space_needed(settings: NodeOptions, place: Path) -> int:
+    """The free bytes with which a server could run on a new copy. What an interrupted attempt has copied is reused.
+    Raises OSError."""
     folder = place / DATABASE_FOLDER
     copied = sum(file.stat().st_size for file in folder.glob(DATABASE)) if (folder / INCOMPLETE).exists() else 0
-    needed = database.stat().st_size - copied + sqlite_floor(settings.disk_reserve_bytes)
+    return DataDir(settings.data_dir).database.stat().st_size - copied + sqlite_floor(settings.disk_reserve_bytes)
+
+
+def _require_space(settings: NodeOptions, place: Path) -> None:
+    needed = space_needed(settings, place)
     if (free := disk_space.free_bytes(place)) < needed:
         raise Full(
             f"a standby needs {needed // MIB} MiB, but {place} has {free // MIB} MiB free; free some space there"
@@ -183,9 +208,9 @@ def _make_room(place: Path, database: Path) -> Path | None:
     if found.is_transient:
         raise Unavailable(f"the standby in {place} {found.problem}")
     if found.lineage is not None and not found.problem and lineage_of(database).includes(found.lineage.witness):
-        _remove(place / _PREVIOUS)  # older still
+        _remove(place / PREVIOUS)  # older still
         stop_if_abandoned()
-        folder.rename(place / _PREVIOUS)
+        folder.rename(place / PREVIOUS)
         return None
     stop_if_abandoned()
     return set_aside(place, [DATABASE_FOLDER, CONTROL_STATE, SECRETS], now_ms())
@@ -243,15 +268,31 @@ def end_standby(directory: DataDir, attempt: int) -> None:
 def retire_standby(directory: DataDir, attempt: int, path: Path) -> None:
     """Remove a standby that others have replaced, with its secrets. Raises OSError, StoreError."""
     end_standby(directory, attempt)
-    for folder in (DATABASE_FOLDER, _PREVIOUS, CONTROL_STATE, SECRETS):
-        _remove(path / folder)
+    remove_copy(path)
 
 
-def _remove(folder: Path) -> None:
-    """Remove as much as possible. The rest takes space and may contain secrets, so it is logged."""
+def remove_copy(path: Path, *, keeps_small_files: bool = False) -> bool:
+    """Delete a copy that is not on record; returns whether all of it is gone. The database identifies the other files,
+    so it goes last. It is renamed first, so that an interruption leaves nothing that looks like a damaged copy."""
+    if not keeps_small_files and not all([_remove(path / SECRETS), _remove(path / CONTROL_STATE)]):
+        return False
+    with warn_on_error("files of a standby not removed", OSError, Abandoned, path=str(path)):
+        for name in (PREVIOUS, DATABASE_FOLDER):
+            if (path / name).exists() and _remove(path / REMOVED):
+                stop_if_abandoned()
+                (path / name).rename(path / REMOVED)
+        return _remove(path / REMOVED)
+    return False
+
+
+def _remove(folder: Path) -> bool:
+    """Remove as much as possible; returns whether that was all. The rest takes space and may contain secrets, so it is
+    logged."""
     with warn_on_error("files of a standby not removed", OSError, Abandoned, path=str(folder)):
         stop_if_abandoned()
         shutil.rmtree(folder, ignore_errors=True)
         if folder.exists():
             stop_if_abandoned()
             shutil.rmtree(folder)
+        return True
+    return False

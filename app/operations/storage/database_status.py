@@ -8,9 +8,10 @@ from typing import Final, NamedTuple
 
 from app.adapters.standby.failures import last_failure
 from app.adapters.standby.link import COMPLETE, LinkState, read_link
-from app.core.errors import describe_error
+from app.adapters.standby.space_report import read_space
+from app.core.errors import Corrupt, describe_error
 from app.core.limits import PLACE_SECONDS_MAX
-from app.core.metadata_copies import COPYING, CURRENT, MetadataCopies, Standby
+from app.core.metadata_copies import COPYING, CURRENT, MetadataCopies, Standby, StandbySpace
 from app.operations.clock import now_ms
 from app.operations.node.data_dir import DataDir
 from app.operations.options import StorageOptions
@@ -36,7 +37,7 @@ def write_report(directory: Path, report: ScrubReport) -> None:
 
 
 def metadata_copies(settings: StorageOptions) -> MetadataCopies:
-    """The present state. Reads three small files of the data directory, and no other disk."""
+    """The present state. Reads four small files of the data directory, and no other disk."""
     directory = DataDir(settings.data_dir)
     path = str(directory.root.absolute())
     if settings.metadata_url:
@@ -49,7 +50,16 @@ def metadata_copies(settings: StorageOptions) -> MetadataCopies:
     standbys = tuple(_standbys(path, link))
     report = _read_report(directory)
     problem = f"the database cannot be used ({link.fault}); the server is restarting" if link.fault else report.problem
-    return MetadataCopies(path, standbys, problem, tuple(report.set_aside), report.verified_ms, failure)
+    space = _standby_space(directory, link)
+    return MetadataCopies(path, standbys, problem, tuple(report.set_aside), report.verified_ms, failure, space)
+
+
+def _standby_space(directory: DataDir, link: LinkState) -> StandbySpace:
+    """The report is not renewed during a copy, which may have taken the place of remains."""
+    with warn_on_error("space of the standbys unknown", OSError, Corrupt):  # the copy keeper rewrites the file
+        space, in_use = read_space(directory.root), {standby.target for standby in link.standbys}
+        return StandbySpace(space.nearly_full, tuple(one for one in space.remains if one.path not in in_use))
+    return StandbySpace()
 
 
 def _read_report(directory: DataDir) -> ScrubReport:

@@ -12,7 +12,7 @@ from app.core.health import codes
 from app.core.health.conditions import Condition
 from app.core.health.database_space import FULL_SYMPTOM
 from app.core.health.verdict import line_of
-from app.core.metadata_copies import MetadataCopies
+from app.core.metadata_copies import MetadataCopies, Remains
 from app.core.placement.cluster_map import NodeHealth, NodeReport
 from app.core.placement.database_report import (
     DONOR,
@@ -30,6 +30,8 @@ from app.services.cluster.shard_status import shard_conditions, shard_risk, shar
 COMPONENTS: Final = ("database", "gateway", "manager", "backup")
 """What can be a single point of failure in a cluster."""
 _WAIT_FOR_COPY: Final = "wait, and stop no member; `zapfs database members` shows the progress"
+_MAKE_ROOM: Final = "free some space on that disk, or add a disk"
+_OMITTED_IF_EMPTY: Final = ("shards", "nearly_full_standbys", "standby_remains")
 _LAG_MAX: Final = 1_000  # transactions, as in the alert rule
 _OVERDUE_MS_MIN: Final = 60_000  # beyond two intervals, for the delays of the schedule and the heartbeats
 
@@ -44,6 +46,7 @@ class MetadataStatus:
     - `problems`: what does not work now. `serving`: False when these keep every gateway from serving.
     - `single_points_of_failure`: what has no second copy.
     - `set_aside`, `verified_ms`, `standby_failure`: as in MetadataCopies.
+    - `nearly_full_standbys`, `standby_remains`: as in StandbySpace.
 
     In a cluster only:
     - `replication`, `members`: as in DatabaseReport. A single server is not listed as a member.
@@ -70,10 +73,12 @@ class MetadataStatus:
     standby_failure: str = ""
     replicas: int = 0
     shards: tuple[ShardReport, ...] = ()
+    nearly_full_standbys: tuple[str, ...] = ()
+    standby_remains: tuple[Remains, ...] = ()
 
     def as_json(self) -> dict[str, Any]:
         """For the admin API."""
-        fields = {name: value for name, value in asdict(self).items() if value or name != "shards"}
+        fields = {name: value for name, value in asdict(self).items() if value or name not in _OMITTED_IF_EMPTY}
         return {name: list(value) if isinstance(value, tuple) else value for name, value in fields.items()}
 
 
@@ -89,6 +94,8 @@ def metadata_of_server(copies: MetadataCopies) -> MetadataStatus:
         set_aside=copies.set_aside,
         verified_ms=copies.verified_ms,
         standby_failure=copies.standby_failure,
+        nearly_full_standbys=copies.standby_space.nearly_full,
+        standby_remains=copies.standby_space.remains,
     )
 
 
@@ -211,9 +218,24 @@ def server_metadata_conditions(status: MetadataStatus, *, needs_standby: bool) -
     yield from codes.DATABASE_PROBLEM.each(status.problems)
     if status.set_aside:
         yield codes.FILES_SET_ASIDE()
+    yield from map(_remains_condition, status.standby_remains)
+    for path in status.nearly_full_standbys:
+        message = f"the disk of the standby in {path} is nearly full, and no other disk has room for it"
+        yield codes.DATABASE_DISK_NEARLY_FULL(message, subject=path, remedy=_MAKE_ROOM)
     kind = codes.NO_STANDBY if needs_standby else codes.SINGLE_POINT_OF_FAILURE
     remedy = "correct this error; the server keeps trying to create a standby" if status.standby_failure else ""
     yield from (kind(risk, subject="database", remedy=remedy) for risk in status.single_points_of_failure)
+
+
+def _remains_condition(remains: Remains) -> Condition:
+    delete = f"if `zapfs database status` finds the database intact, delete {', '.join(remains.folders)}"
+    if remains.problem:
+        message = f"the former standby in {remains.path} is kept, because it {remains.problem}"
+        remedy = f"check that disk, and move the copy elsewhere if you may need it; {delete}"
+    else:
+        message = f"the standby in {remains.path} is outdated, and a new one does not fit beside it"
+        remedy = f"{_MAKE_ROOM}; or, {delete}" if remains.is_in_the_way else _MAKE_ROOM
+    return codes.FILES_SET_ASIDE(message, subject=remains.path, remedy=remedy)
 
 
 def cluster_metadata_conditions(status: MetadataStatus, now_ms: int, *, is_probed: bool = False) -> Iterator[Condition]:
