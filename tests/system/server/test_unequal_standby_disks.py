@@ -10,7 +10,9 @@ from pathlib import Path
 
 import pytest
 
+from app.adapters.standby.link import commits_stopped
 from app.core.limits import KIB, MIB
+from app.operations.node.data_dir import DataDir
 from app.runtime.disk_space import free_bytes
 from tests.support.server import Server
 from tests.support.waiting import wait_until
@@ -68,7 +70,7 @@ def take_the_rest(disk):
 
 def test_standbys_that_are_dropped_on_disks_without_a_free_byte_are_replaced_and_deleted(server, tmp_path):
     client, keeper = server.client(), keeper_of(server)
-    os.kill(keeper, signal.SIGSTOP)  # or it would move them in time
+    suspend(server, keeper)  # or it would move them in time
     try:
         for name in "ab":
             take_the_rest(tmp_path / name)
@@ -84,6 +86,19 @@ def test_standbys_that_are_dropped_on_disks_without_a_free_byte_are_replaced_and
     server.data_dir.rename(tmp_path / "lost")
     server.start()
     assert sorted(one["Key"] for one in server.client().list_objects_v2(Bucket="first")["Contents"]) == sorted(keys)
+
+
+def suspend(server, pid):
+    """At a moment when the process does not hold the commit lock."""
+    with commits_stopped(DataDir(server.data_dir).database):
+        os.kill(pid, signal.SIGSTOP)
+        wait_until(lambda: is_suspended(pid))
+
+
+def is_suspended(pid):
+    with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # a thread has just ended
+        return all("State:\tT" in one.read_text() for one in Path(f"/proc/{pid}/task").glob("*/status"))
+    return False
 
 
 def keeper_of(server):
