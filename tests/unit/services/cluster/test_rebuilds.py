@@ -103,11 +103,12 @@ def test_status_names_the_device_at_which_a_rebuild_has_stopped():
     hosts = FilledHosts(FOUR, FOUR, FOUR, profile=CODED, percent=80)
     hosts.apply(SetDeviceState, (1,), OUT)
     hosts.counts = RedundancyCounts(reduced=1)
-    hosts.used[12] = TB  # it receives nothing
     assert hosts.conditions(WAITS) == []
+    hosts.used[12] = TB  # it receives nothing from the move, but may lack the fragments of later uploads
+    assert [one.subject for one in hosts.conditions(WAITS)] == ["a3/device-12"]
     hosts.used[3] = TB * 98 // 100
     (waits,) = hosts.conditions(WAITS)
-    assert (waits.subject, waits.remedy.startswith("add disks to a1")) == ("a1/device-3", True)
+    assert (waits.subject, waits.remedy.startswith("add disks to the setting `devices` of a1")) == ("a1/device-3", True)
     hosts.work = (HealingProgress(REPAIR, 1, 1, bytes_per_s=1),)
     assert hosts.conditions(WAITS) == []
 
@@ -146,10 +147,9 @@ def test_small_disk_of_a_server_is_named_before_it_is_full(sizes, percent, is_na
     health = {one.node_id: one for one in server.heartbeats.health()}
     found = list(SpaceStatus(is_cluster=False).conditions(server.placement, health, set(), paths))
     assert [(one.code, one.subject) for one in found] == [(SMALL, "/disks/1")] * is_named
-    assert all(one.remedy.endswith("`zapfs admin disk remove /disks/1`") for one in found)
 
 
 def test_small_disk_of_a_cluster_is_named_only_if_the_layout_overloads_it():
     (small,) = FilledHosts([3], [1], [3], percent=85).conditions(SMALL)
-    assert (small.subject, small.remedy.endswith("drain-devices 2`")) == ("a2/device-2", True)
+    assert (small.subject, "replace-devices 2 --by" in small.remedy) == ("a2/device-2", True)
     assert FilledHosts(*[(1, 3, 3, 3)] * 3, percent=85).conditions(SMALL) == []

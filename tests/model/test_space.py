@@ -1,0 +1,122 @@
+"""The model of space.py for some seeds, and the cases that it was written for."""
+
+import pytest
+
+from app.core.cluster.commands import SetDeviceState
+from app.core.health import codes
+from app.core.limits import HEAL_SWEEP_SECONDS
+from app.core.placement.cluster_map import OUT, STANDARD, erasure_coded_profile
+from tests.model import space, space_count
+from tests.model.space_operator import restore_health
+from tests.model.space_world import FRAGMENT_BYTES, NODES, OUT_AFTER_S, SERVER, SpaceWorld, small_chunks
+from tests.support.seeds import seeds
+
+CODED = erasure_coded_profile(0, STANDARD, 4, 2)
+UNEQUAL = [[60, 90, 120, 120], [90, 90, 90, 120], [60, 60, 120, 150]]
+MACHINES = ["node-1", "node-2", "node-3"]
+
+
+@pytest.fixture(autouse=True)
+def _small_chunks():
+    with small_chunks():
+        yield
+
+
+def filled(percent, profile=CODED, hosts=UNEQUAL):
+    world = SpaceWorld(0, NODES, hosts, profile)
+    world.fill_to(percent)
+    world.wait(60)
+    world.settle()
+    assert len(world.live) > percent
+    return world
+
+
+def lose_for_long(world, name):
+    world.members[name].up = False
+    world.wait(11)
+    world.wait(OUT_AFTER_S)
+    world.settle()
+
+
+def is_marked_out(world, name):
+    return all(one.state == OUT for one in world.truth.devices.values() if one.node_id == name)
+
+
+@pytest.mark.parametrize("seed", seeds(60, quick=8))
+def test_operator_is_told_the_truth(seed):
+    space.run(seed)
+
+
+def test_uploads_continue_while_a_machine_of_a_well_filled_cluster_is_down_for_long():
+    world = filled(75)
+    lose_for_long(world, "node-2")
+    assert not is_marked_out(world, "node-2")
+    assert codes.REBUILD_WAITS_FOR_SPACE.code in world.status.verdict().codes
+    assert world.uploadable(20) == 20
+
+
+@pytest.mark.parametrize(
+    ("profile", "hosts", "is_rebuilt"), [(CODED, UNEQUAL, True), (None, UNEQUAL, False), (None, [[200, 300]] * 5, True)]
+)
+def test_returning_machine_receives_only_what_it_has_missed(profile, hosts, is_rebuilt):
+    world = filled(30, profile, hosts)
+    own = world.inside("node-2")
+    held = sum(len(world.devices[number].held_by_id) for number in own) / len(world.live)
+    lose_for_long(world, "node-2")
+    assert is_marked_out(world, "node-2") == is_rebuilt
+    missed, before = len(world.upload(world.groups)), world.received()
+    restore_health(world, print)
+    received = world.received() - before
+    assert 0 < sum(received[number] for number in own) <= 1.2 * held * missed
+
+
+@pytest.mark.parametrize("profile", [CODED, None])
+def test_machines_of_a_full_cluster_may_stop_unless_an_object_needs_them(profile):
+    world = filled(100, profile)
+    held, _ = space_count.holdings(world)
+    assert not any(space_count.needs_hosts(world, held, [name]) for name in MACHINES)
+    assert [space_count.stop_obstacles(world, name) for name in MACHINES] == [[], [], []]
+
+
+def test_only_the_machine_of_a_failed_disk_may_stop():
+    world = filled(50)
+    world.offline.add(world.inside("node-2")[0])
+    world.settle()
+    assert [not space_count.stop_obstacles(world, name) for name in MACHINES] == [False, True, False]
+
+
+def test_weak_upload_stays_in_the_status_while_no_repair_gets_to_it():
+    world = SpaceWorld(0, SERVER, [[40, 300, 300, 300]])
+    world.upload(50)
+    world.work(1, ["repair_queue"])
+    world.wait(120)
+    assert world.status.redundancy()["devices_may_fail"] == 1
+    space_count.check_what_may_fail(world)
+
+
+def test_chunk_that_only_handoffs_have_is_counted_after_its_homes_have_room_again():
+    world = SpaceWorld(0, NODES, [[200, 200]] * 3)
+    homes = [world.devices[number] for number in world.truth.current.homes(3, 0)]
+    for device in homes:
+        device.bytes_total = 1
+    world.upload(world.groups)
+    for size in (1, 200 * FRAGMENT_BYTES):
+        for device in homes:
+            device.bytes_total = size
+        world.wait(HEAL_SWEEP_SECONDS + 1)
+        ledgers = [counts for member in world.members.values() for counts in member.healing.ledger().values()]
+        assert sum(one.full + one.reduced + one.critical for one in ledgers) == len(world.live) == world.groups
+        for member in world.members.values():
+            groups = member.healing._sweeps.ledger.groups
+            member.healing._sweeps.ledger.recount(groups, 1)
+
+
+def test_no_failure_is_said_to_be_survived_while_objects_may_be_only_on_absent_machines():
+    world = filled(20, erasure_coded_profile(0, STANDARD, 2, 1), [[200]] * 6)
+    for name in ("node-1", "node-2"):
+        world.members[name].up = False
+    world.wait(11)
+    world.command(SetDeviceState("", (*world.inside("node-1"), *world.inside("node-2")), OUT, silent=True))
+    world.settle()
+    assert codes.OBJECTS_UNCONFIRMED.code in world.status.verdict().codes
+    space_count.check_what_may_fail(world)
