@@ -612,7 +612,7 @@ class ClusterState:
 
     @property
     def layout_formats(self) -> int:
-        """The level whose rules the layout follows. Finalization does not change those of a server."""
+        """The level whose rules the layout follows. Finalization gives a server no rules for zones."""
         is_server = not self.managers and self.placement.nodes.keys() <= {NODE_ID}  # also before its first disk
         return SERVER_FORMATS if is_server and self.is_finalized else self.formats
 
