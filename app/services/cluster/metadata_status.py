@@ -228,7 +228,7 @@ def server_metadata_conditions(status: MetadataStatus, *, needs_standby: bool) -
 
 
 def _remains_condition(remains: Remains) -> Condition:
-    delete = f"if `zapfs database status` finds the database intact, delete {', '.join(remains.folders)}"
+    delete = f"if `zapfs fsck` finds the database intact, delete {', '.join(remains.folders)}"
     if remains.problem:
         message = f"the former standby in {remains.path} is kept, because it {remains.problem}"
         remedy = f"check that disk, and move the copy elsewhere if you may need it; {delete}"
