@@ -599,7 +599,7 @@ def _maps_with_kept_places(
             maps[width] = _whole_map(placement, width, former)
             continue
         start = with_places_of(former, whole[width], coming) if whole else former
-        maps[width] = _adjusted(placement, width, former, start, [start] if is_return else [data[width], start])
+        maps[width] = _adjusted(placement, width, [former], start, [start] if is_return else [data[width], start])
     return replace(placement, whole=whole), maps
 
 
@@ -616,14 +616,16 @@ def _whole_map(placement: Placement, width: int, groups: GroupMap) -> GroupMap:
     if (inside - devices_of(groups)).isdisjoint(devices_of(kept)):
         kept = groups
     start = with_successors(kept, groups, inside)
-    return _adjusted(placement, width, kept, start, [start])
+    return _adjusted(placement, width, [kept, groups], start, [start])
 
 
 def _adjusted(
-    placement: Placement, width: int, former: GroupMap, start: GroupMap, order: Sequence[GroupMap]
+    placement: Placement, width: int, formers: Sequence[GroupMap], start: GroupMap, order: Sequence[GroupMap]
 ) -> GroupMap:
-    """The map that is closest to `start`, and tolerates the zone failures of `former`. `order`: see in_former_order."""
-    plan = _plan(placement, width, former)
+    """The map that is closest to `start`, and tolerates the most zone failures that any of `formers` does. `order`:
+    see in_former_order."""
+    plans = filter(None, (_plan(placement, width, former) for former in formers))
+    plan = max(plans, key=lambda plan: sum(goal.zones for goal in plan.goals), default=None)
     groups = assign_groups(placement.devices, placement.nodes, width, placement.groups, start, plan)
     return in_former_order(placement, groups, order)
 

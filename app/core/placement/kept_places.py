@@ -19,12 +19,12 @@ def devices_of(groups: GroupMap | None) -> set[int]:
 
 
 def with_places_of(groups: GroupMap, other: GroupMap, coming: Set[int]) -> GroupMap:
-    """`groups`, in which the `coming` devices take the places that they have in `other`."""
+    """Give the `coming` devices the places that they have in `other`."""
     return _merged(groups, other, lambda _, new: new in coming)
 
 
 def with_successors(groups: GroupMap, other: GroupMap, staying: Set[int]) -> GroupMap:
-    """`groups`, in which each device that is not `staying` leaves its place to the one that has it in `other`."""
+    """Give the place of each device that is not `staying` to the one that has it in `other`."""
     return _merged(groups, other, lambda old, _: old not in staying)
 
 

@@ -31,7 +31,7 @@ NARROW = erasure_coded_profile(0, STANDARD, 2, 1)
 
 
 class Cluster:
-    """`hosts`: the sizes of the disks of each host. The hosts are named h0, h1 and so on."""
+    """A control state with the hosts h0, h1 and so on. `hosts`: the sizes of the disks of each."""
 
     def __init__(self, hosts, profile, formats=FINALIZED, zones=1):
         self.state, self.zones, self.width = ClusterState(), zones, profile.width
@@ -142,6 +142,15 @@ def test_places_of_a_machine_that_was_given_up_do_not_affect_a_later_outage():
     cluster.set(OUT, cluster.of(2), silent=True)
     cluster.set(IN, cluster.of(2))
     assert cluster.map == before
+
+
+def test_return_keeps_the_zone_tolerance_that_was_gained_meanwhile():
+    cluster = Cluster([(1, 2, 4)] * 2, replicated_profile(0, STANDARD, 4), zones=3)
+    away = cluster.of(1)
+    cluster.set(OUT, away, silent=True)
+    cluster.set(IN, [*cluster.register(1, 2), *cluster.register(2, 2)])
+    cluster.set(IN, away)
+    assert zone_losses_survived(cluster.placement, cluster.placement.profile_for(STANDARD)) == 2
 
 
 def test_kept_places_are_stored_only_after_the_finalization():
