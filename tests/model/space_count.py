@@ -97,7 +97,7 @@ def check_uploads(world):
 
 
 def check_free_space(world, claimed, source):
-    """`claimed` bytes can be uploaded, but for the tolerance and one object."""
+    """The `claimed` bytes can be uploaded, but for the tolerance and one object."""
     objects = int(world.objects_in(claimed) / OVERSTATEMENT_MAX) - 1
     accepted = world.uploadable(objects)
     assert accepted >= objects, f"{source} has room for {world.objects_in(claimed):.0f} objects, but {accepted} fit"

@@ -65,7 +65,7 @@ def small_chunks():
 
 
 class SizedDevice(WorldDevice):
-    """`size`: in fragments."""
+    """A disk with room for `size` fragments."""
 
     def __init__(self, world, number, size):
         super().__init__(number, world.before, lambda: world.now_s)
@@ -85,7 +85,7 @@ class SizedDevice(WorldDevice):
 
 
 class SpaceWorld(ChangingWorld):
-    """`hosts`: for each machine, how many fragments each of its disks holds. `profile`: None for the default."""
+    """An installation. `hosts`: the size of each machine's disks, in fragments. `profile`: None for the default."""
 
     def __init__(self, seed, kind, hosts, profile=None, zones=1, groups=32):
         self.kind, self.zones, self.groups, self._plan = kind, zones, groups, (hosts, profile)

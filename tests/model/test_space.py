@@ -43,7 +43,7 @@ def is_marked_out(world, name):
 
 
 @pytest.mark.parametrize("seed", seeds(60, quick=8))
-def test_operator_is_told_the_truth(seed):
+def test_statements_of_the_status_hold_and_its_steps_restore_health(seed):
     space.run(seed)
 
 
@@ -55,10 +55,17 @@ def test_uploads_continue_while_a_machine_of_a_well_filled_cluster_is_down_for_l
     assert world.uploadable(20) == 20
 
 
+def test_machine_is_rebuilt_although_disks_of_others_are_down():
+    world = filled(20, None, [[100, 100]] * 5)
+    world.offline |= {3, 5}
+    lose_for_long(world, "node-1")
+    assert is_marked_out(world, "node-1")
+
+
 @pytest.mark.parametrize(
     ("profile", "hosts", "is_rebuilt"), [(CODED, UNEQUAL, True), (None, UNEQUAL, False), (None, [[200, 300]] * 5, True)]
 )
-def test_returning_machine_receives_only_what_it_has_missed(profile, hosts, is_rebuilt):
+def test_returning_machine_receives_only_the_fragments_of_missed_uploads(profile, hosts, is_rebuilt):
     world = filled(30, profile, hosts)
     own = world.inside("node-2")
     held = sum(len(world.devices[number].held_by_id) for number in own) / len(world.live)

@@ -32,14 +32,16 @@ class Refusal(NamedTuple):
 
 
 class _Effect(NamedTuple):
-    """The failures that the weakest chunks of a profile survive, without and with a rebuild."""
+    """The failures that the weakest chunks of a profile survive, without and with a rebuild. `relieved`: how many
+    fewer groups are that weak afterwards. Some stay so if a disk of another host is down."""
 
     now: Margin
     then: Margin
+    relieved: int
 
     @property
     def is_gain(self) -> bool:
-        return not self.now.covers(self.then)
+        return self.relieved > 0 or not self.now.covers(self.then)
 
 
 class Rebuild:
@@ -107,8 +109,10 @@ class Rebuild:
         if (profile, successor) not in self._effects:
             now = dict(enumerate(self._margins(self._before, profile, range(self._before.groups))))
             readable = [group for group, margin in now.items() if margin != _UNREADABLE]
-            before, after = map(now.get, readable), self._margins(self._after, successor, readable)
-            self._effects[profile, successor] = _Effect(smallest(before) or _UNREADABLE, smallest(after) or _UNREADABLE)
+            before, after = [now[group] for group in readable], list(self._margins(self._after, successor, readable))
+            least, then = smallest(before) or _UNREADABLE, smallest(after) or _UNREADABLE
+            weak, still_weak = (sum(one.disks <= least.disks for one in each) for each in (before, after))
+            self._effects[profile, successor] = _Effect(least, then, weak - still_weak)
         return self._effects[profile, successor]
 
     def _margins(self, placement: Placement, profile: Profile, groups: Iterable[int]) -> Iterable[Margin]:

@@ -71,7 +71,7 @@ class IncompleteBlobs:
             if blob_id in self._postponed or is_write_in_progress(blob_id, now_ms - _COUNTED_MS):
                 return True
             key = view.group_key_of(blob_id)
-            return key in swept_ms and swept_ms[key] - _YOUNG_MS < blob_id_time_ms(blob_id) < now_ms
+            return key is not None and key in swept_ms and swept_ms[key] - _YOUNG_MS < blob_id_time_ms(blob_id) < now_ms
 
         @cache
         def judge(number: int, homes: tuple[int, ...], places: tuple[FragmentPlace, ...]) -> tuple[str, Exposure]:
