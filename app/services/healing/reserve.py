@@ -35,13 +35,15 @@ class Target(NamedTuple):
 
 
 class _Space(NamedTuple):
-    """A measurement. `capacity`: the free and the live bytes. `written`: by this process until then."""
+    """A measurement. `capacity`: the free and the live bytes. `written`: by this process until then. `capacity_s`:
+    when that capacity was observed."""
 
     at_s: float
     size: int
     free: int
     capacity: int
     written: int
+    capacity_s: float
 
 
 class _Reported(NamedTuple):
@@ -73,7 +75,7 @@ class ReservingWriter:
             return True
         length = self._refused[number]
         if not self._is_measured(number):
-            self._spaces[number] = self._spaces[number]._replace(at_s=self._monotonic(), capacity=1 << 63)
+            self._spaces[number] = self._spaces[number]._replace(at_s=self._monotonic())
             try:
                 self._measure(number)
             except StoreError:  # the next write reports it
@@ -117,16 +119,18 @@ class ReservingWriter:
         return number in self._spaces and self._monotonic() < self._spaces[number].at_s + _MEASURED_SECONDS
 
     def _measure(self, number: int) -> None:
-        """A device counts its live bytes at once, but its free ones only periodically. During writes, the smallest sum
-        of the two is therefore the right one. Only its heartbeat knows its share of a pool."""
+        """A device counts its live bytes at once, but its free ones only periodically. During writes, the smallest
+        recent sum of the two is therefore the right one. Only its heartbeat knows its share of a pool."""
         written, stats = self._ended[number], self._device(number).stats()
         size, capacity = stats.bytes_allocated + stats.bytes_free, stats.bytes_live + stats.bytes_free
-        if self._is_measured(number):
-            capacity = min(capacity, self._spaces[number].capacity)
+        capacity_s = now_s = self._monotonic()
+        last = self._spaces.get(number)
+        if last and now_s < last.capacity_s + _MEASURED_SECONDS and last.capacity < capacity:
+            capacity, capacity_s = last.capacity, last.capacity_s
         if report := self._reports().devices.get(number):
             size = min(size, report.bytes_total)
         free = min(capacity - stats.bytes_live, size - stats.bytes_allocated)
-        self._spaces[number] = _Space(self._monotonic(), size, free, capacity, written)
+        self._spaces[number] = _Space(now_s, size, free, capacity, written, capacity_s)
 
     def _room(self, target: Target, wanted: int) -> int:
         """The bytes that may be written. The exceptions to the reserve are computed only if `wanted` needs them."""

@@ -3,6 +3,7 @@
 from collections import Counter
 from dataclasses import replace
 from functools import partial
+from types import SimpleNamespace
 
 import pytest
 
@@ -17,11 +18,13 @@ from app.core.placement.cluster_map import (
     DeviceReport,
     Layout,
     NodeReport,
+    Placement,
     erasure_coded_profile,
     group_of,
     replicated_profile,
 )
 from app.ports.storage import ChunkStoreStats
+from app.services.healing.reserve import ReservingWriter, Target
 from tests.model.healing_world import World
 from tests.support.storage.healing import SETTLED_S, holds, homes, lose
 
@@ -250,3 +253,14 @@ def test_free_space_that_a_device_measured_before_the_writes_does_not_count(clus
     world.heal(list(world.members.values()), ("compare",))
     world.heal([world.members["a"]], ("repair",))
     assert RESERVE - 1 <= world.free_of(3) <= RESERVE + 1
+
+
+def test_space_that_other_files_free_is_noticed_while_writes_are_tried():
+    device, now = SimpleNamespace(free=15 << 30, put_bulk=lambda fragments: [None]), [0]
+    device.stats = lambda: ChunkStoreStats(1, 985 << 30, 985 << 30, device.free, 1)
+    writer = ReservingWriter(SimpleNamespace(placement=Placement, health=dict), lambda _: device, lambda: now[0])
+    refused = []
+    for now[0] in range(10):
+        refused += filter(None, writer.put_bulk(Target(1), [(None, memoryview(b"x"))]))
+        device.free = 1000 << 30
+    assert len(refused) == 5
