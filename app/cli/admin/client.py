@@ -49,6 +49,7 @@ from app.core.auth import sigv4
 from app.core.callbacks import do_nothing
 from app.core.cluster.site import OWN_KEY_REQUIRED
 from app.core.cluster.versions import CONFIRM_HEADER, UNCONFIRMED_HEADER
+from app.core.error_details import detail_of_earlier_release
 from app.core.errors import StoreError
 from app.core.foreign_text import Verbatim, printable
 from app.core.health.verdict import HEALTH_HEADER
@@ -202,7 +203,7 @@ class AdminClient:
             text = error.read()
             document = json.loads(text)
             code, reason = document["error"], f"{document['error']}: {document['message']}"
-            detail = document.get("detail", "")
+            detail = document.get("detail") or detail_of_earlier_release(code, document["message"])
         except (ValueError, KeyError, TypeError, OSError, HTTPException):
             if error.code in _BUSY_STATUSES:
                 raise ServerUnavailable(f"{self._endpoint} returned HTTP {error.code}; try again later") from error
