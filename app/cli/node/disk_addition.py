@@ -17,7 +17,7 @@ from app.cli.output import print_lines
 from app.core.cluster.upgrade import ROLLBACK_RELEASE
 from app.core.errors import CommandRefused
 from app.core.foreign_text import shell_word
-from app.core.placement.cluster_map import WAITING
+from app.core.placement.cluster_map import DRAINING, OUT, WAITING
 from app.operations.node.data_dir import CannotStart, InvalidSetting
 from app.operations.storage import disk_paths, replaced_disks
 from app.operations.storage.replaced_disks import device_with_id
@@ -64,9 +64,15 @@ class DiskAddition(NewDisks):
         """Raises CannotStart if the path is that of a device which is not there, and which the cluster still has."""
         if path not in present:
             return False
+        old = device_with_id(self._cluster.state(), present[path])
         if replaced_disks.identify(Path(path)) == present[path]:
+            if old and old.state in (DRAINING, OUT):
+                raise CannotStart(
+                    f"{path} is device {old.number}, which is {old.state}. To use it again, run "
+                    f"`zapfs admin cluster add-devices {old.number}`"
+                )
             return True
-        if old := device_with_id(self._cluster.state(), present[path]):
+        if old:
             raise CannotStart(
                 f"{path} is the path of device {old.number}. To put a new disk in its place, run "
                 f"`zapfs node replace-disk {shell_word(path)}`"

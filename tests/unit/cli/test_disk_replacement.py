@@ -427,6 +427,14 @@ def test_repetition_finishes_an_addition_that_was_killed(finalized, monkeypatch,
     assert finalized.states() == {OLD: IN, 4: IN, 5: IN}
 
 
+def test_disk_that_was_given_up_is_not_reported_as_added(finalized):
+    finalized.add_disks("b")
+    finalized.apply(SetDeviceState, (4,), OUT)
+    finalized.step()
+    with pytest.raises(CannotStart, match=r"is device 4, which is out.*add-devices 4"):
+        finalized.add_disks("b")
+
+
 def test_added_disk_is_forgotten_once_it_is_removed(finalized):
     site = finalized
     site.add_disks("b")
