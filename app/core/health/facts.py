@@ -86,7 +86,7 @@ class Facts:
     is_moving: bool = False
     is_growing: bool = False  # the move is to disks that were added
     can_cancel: bool = False  # cancelling the move would make room on the disks that block it
-    is_drain_damaged: bool = False  # a host that drains a disk has data that cannot be repaired
+    is_drain_damaged: bool = False  # a drain has left fragments behind, on a host with irreparable data
     is_repair_paused: bool = False
     is_rebalance_paused: bool = False
     waits_for_space: bool = False  # a rebuild, repair or move does

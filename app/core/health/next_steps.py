@@ -86,8 +86,8 @@ def _stopped_work(facts: Facts) -> _Steps:
     steps = [_step(StepKind.RESUME_REPAIR, facts)] if facts.is_repair_paused else []
     if facts.is_moving and facts.is_rebalance_paused:
         steps.append(_step(StepKind.RESUME_REBALANCE, facts))
-    if facts.is_drain_damaged:
-        steps.append(_step(StepKind.DELETE_DAMAGED, facts))
+    if facts.is_drain_damaged:  # while a disk is missing, the other fragments may only be unreachable
+        steps += _missing(facts) or [_step(StepKind.DELETE_DAMAGED, facts)]
     if (blocking := [disk for disk in facts.disks if disk.blocks_move]) and facts.can_cancel:
         steps.append(_step(StepKind.CANCEL_CHANGE, facts))
     return [*steps, *(_more_space(facts, blocking or _short(facts)) if blocking or facts.waits_for_space else ())]

@@ -60,7 +60,7 @@ from app.services.cluster.conditions import (
     space_conditions,
 )
 from app.services.cluster.database_gauges import database_gauges
-from app.services.cluster.last_copies import classes_on_silent_devices
+from app.services.cluster.last_copies import classes_on_devices
 from app.services.cluster.long_outages import weak_object_conditions
 from app.services.cluster.metadata_status import (
     MetadataStatus,
@@ -464,10 +464,13 @@ class ClusterStatus:
 
     def _stranded_classes(self) -> list[str]:
         """Sweeps do not see chunks that exist only on devices that are out; the census does. Cheap within one epoch."""
-        placement = self._cluster.state().placement
-        inputs = placement.current.epoch, placement.devices, placement.profiles_in_use()
+        placement, health = self._cluster.state().placement, self._heartbeats.health()
+        absent = {number for number, device in placement.devices.items() if device.silent}
+        if absent:
+            absent.update(device.number for device in _down_devices(placement, health, self._silent_hosts(health)))
+        inputs = placement.current.epoch, placement.devices, placement.profiles_in_use(), absent
         if self._stranded[0] != inputs:
-            self._stranded = inputs, classes_on_silent_devices(placement)
+            self._stranded = inputs, classes_on_devices(placement, absent)
         return self._stranded[1]
 
     def _stranded_conditions(self) -> Iterator[Condition]:

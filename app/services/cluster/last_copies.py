@@ -105,11 +105,6 @@ def may_hold_quorum(placement: Placement, health: Health, leaving: Sequence[Devi
     return any(profile.quorum - count < profile.needed for profile, count in missed.items())
 
 
-def classes_on_silent_devices(placement: Placement) -> list[str]:
-    """The storage classes whose objects may need devices that were marked out automatically."""
-    return classes_on_devices(placement, {number for number, device in placement.devices.items() if device.silent})
-
-
 def classes_on_devices(placement: Placement, numbers: Set[int]) -> list[str]:
     """The storage classes whose objects may be unreadable without these devices."""
     missed = _absent_by_profile(placement, numbers, numbers) if numbers else {}

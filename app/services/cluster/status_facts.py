@@ -51,7 +51,8 @@ def facts_of(seen: StatusInputs, conditions: Sequence[Condition] = ()) -> Facts:
     blocking = blocking_devices(placement, seen.health, seen.reports)
     working = {number for number, report in seen.reports.items() if report.status == DEVICE_UP}
     new = (one for one in placement.devices.values() if one.state == WAITING and not seen.is_down(one.node_id))
-    draining = {device.node_id for device in expected if device.state == DRAINING}
+    holding = {number for number, report in seen.reports.items() if report.fragments and not placement.pending}
+    draining = {one.node_id for one in expected if one.state == DRAINING and one.number in holding}  # although complete
     devices = upload_devices(placement, drives_of(placement, seen.health))
     classes = {name: placement.profiles[number] for name, number in placement.classes.items() if name != STANDARD}
     return Facts(

@@ -210,6 +210,11 @@ def test_damage_during_a_move_is_not_attributed_to_the_move():
     assert chosen(codes.REDUNDANCY_REDUCED, replace(facts, is_drain_damaged=True)) == [StepKind.DELETE_DAMAGED]
 
 
+def test_deletion_of_damaged_objects_is_not_advised_while_a_disk_is_missing():
+    facts = Facts(ROLES, disks=(replace(DISK, is_down=True),), is_drain_damaged=True)
+    assert StepKind.DELETE_DAMAGED not in chosen(codes.REDUNDANCY_REDUCED, facts)
+
+
 def test_text_names_few_of_many_disks_and_the_step_has_all():
     disks = tuple(DiskFacts(f"/disks/{number}", number, is_down=True) for number in range(12))
     first, _ = next_steps("reads_unavailable", "", Facts(SERVER, disks=disks))

@@ -15,7 +15,7 @@ from app.core.placement.cluster_map import (
     replicated_profile,
 )
 from app.core.placement.group_assignment import next_epoch
-from app.services.cluster.last_copies import classes_on_silent_devices, risk_of_loss
+from app.services.cluster.last_copies import classes_on_devices, risk_of_loss
 from tests.support.storage.memory_cluster import placement_of
 
 
@@ -37,7 +37,7 @@ def test_hosts_are_needed_exactly_when_more_are_marked_out_than_the_profile_tole
     for count in (spare, spare + 1):
         for silent in map(set, combinations(range(2, 7), count)):
             after = marked_out(before, silent)
-            assert bool(risk(after, silent)) == bool(classes_on_silent_devices(after)) == (count > spare), silent
+            assert bool(risk(after, silent)) == bool(classes_on_devices(after, set(silent))) == (count > spare), silent
 
 
 def test_hosts_that_may_have_been_added_later_prove_nothing():
