@@ -77,10 +77,10 @@ class OperatedBackups:
         """It first reads the database of the last backup, as MirrorUpdate does."""
         copy = self.server.source.copy
 
-        def seeded(job: BackupJob, offload: Any, seed: Any) -> Any:
+        def seeded(job: BackupJob, offload: Any, seed: Any, on_opening: Any) -> Any:
             with suppress(Corrupt):
                 seed(self.root / "mirror.db")
-            return copy(job, offload)
+            return copy(job, offload, on_opening=on_opening)
 
         with self._monkeypatch.context() as patch:
             patch.setattr(self.server.source, "copy", seeded)
