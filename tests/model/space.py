@@ -22,6 +22,7 @@ from tests.model.space_world import NODES, OUT_AFTER_S, ROLES, SERVER, SpaceWorl
 
 FRAGMENTS = 1500  # that all disks of a small installation hold
 DISK_FRAGMENTS_MIN = 40
+GROUPS = ((6, 16), (20, 32), (32, 64), (96, 256))  # up to so many disks; with fewer groups, their shares are uneven
 EVENTS = 6
 
 
@@ -42,7 +43,7 @@ def installation(seed):
         coded = erasure_coded_profile(0, STANDARD, data, parity)
         profile = coded if data > 1 else replicated_profile(0, STANDARD, 1 + parity)
     zones = 1 if kind == SERVER else random.choice((1, 1, 1, 2, 3, 8))
-    groups = 16 if sum(counts) <= 6 else 32 if sum(counts) <= 20 else 64
+    groups = next(groups for disks, groups in GROUPS if sum(counts) <= disks)
     return kind, [[weight * unit for weight in host] for host in hosts], profile, zones, groups
 
 

@@ -10,7 +10,6 @@ import sys
 from collections import Counter
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
-from itertools import count
 from types import SimpleNamespace
 from unittest.mock import patch
 
@@ -89,7 +88,7 @@ class SpaceWorld(ChangingWorld):
 
     def __init__(self, seed, kind, hosts, profile=None, zones=1, groups=32):
         self.kind, self.zones, self.groups, self._plan = kind, zones, groups, (hosts, profile)
-        self._turns, self._reports, self.log = count(), {}, []
+        self._uploads, self._reports, self.log = 0, {}, []
         self.commands_of_operator = CommandSubmitter(
             SimpleNamespace(state=lambda: self.state, submit=self.command),
             ClockAndIds(self.now_ms, self.fresh_id),
@@ -265,7 +264,8 @@ class SpaceWorld(ChangingWorld):
         return stored
 
     def _in_next_group(self, blob):
-        first = next(self._turns) % self.groups * GROUP_ID_RANGE // self.groups
+        self._uploads += 1
+        first = self._uploads % self.groups * GROUP_ID_RANGE // self.groups
         blob.name = replace(blob.name, blob_id=first.to_bytes(2, "big") + blob.name.blob_id[2:])
         return blob
 
@@ -273,7 +273,8 @@ class SpaceWorld(ChangingWorld):
         """How many of this many objects are accepted. None of them stays."""
         before = {number: (dict(device.held_by_id), device.received) for number, device in self.devices.items()}
         reported = {member: list(member.suspects.blobs) for member in self.members.values()}
-        stored = self.upload(objects)
+        uploads, stored = self._uploads, self.upload(objects)
+        self._uploads = uploads
         for blob_id in stored:
             del self.live[blob_id]
         for number, device in self.devices.items():

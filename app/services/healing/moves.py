@@ -130,12 +130,12 @@ class SafeMoves:
             elif is_settled or not all(one.is_at_home(index) for index, _ in one.sources):
                 entangled.append(one)
         self._locate(view, entangled)
-        moves = {one: self._moves_of(view, one) for one in entangled}
+        fitting = partial(self._fitting, is_settled=is_settled)
+        moves = {one: fitting(self._moves_of(view, one)) for one in entangled}
         copied = [one for one, each in moves.items() if each and all(move.is_held for move in each)]
         deletable = set(self._deletable(view, copied))  # this may find further copies
-        moves |= {one: self._moves_of(view, one) if one in deletable else [] for one in copied}
-        fitting = (self._fitting(each, is_settled=is_settled) for each in (*plans, *moves.values()))
-        return list(filter(None, fitting))
+        moves |= {one: fitting(self._moves_of(view, one)) if one in deletable else [] for one in copied}
+        return list(filter(None, [*map(fitting, plans), *moves.values()]))
 
     def _fitting(self, moves: list[FragmentMove], *, is_settled: bool) -> list[FragmentMove]:
         """The moves of a blob, or only the copied ones if a home has no room. Nothing is freed before `is_settled`."""
