@@ -60,6 +60,10 @@ def enrol(given: argparse.Namespace, settings: Settings) -> None:
                 f"this machine is already {plan.machine.name} at {plan.machine.address}. To change its address, run "
                 f"`zapfs node move {given.address}`"
             )
+        if given.verb == "join" and given.dry_run:
+            raise InvalidSetting(
+                f"this machine has already joined, as {plan.machine.name}; see `zapfs admin node list`"
+            )
         print_error(f"this machine is already {plan.machine.name} at {plan.machine.address}; continuing with its start")
         _require(given, settings, [])
     elif given.verb == "init":
