@@ -12,6 +12,9 @@ from types import SimpleNamespace
 import pytest
 
 from app.adapters.cluster.local import StateFileWriter
+from app.api.admin.disks import ChangedDisks, disk_endpoints
+from app.cli import main
+from app.cli.admin.client import AdminClient
 from app.core.cluster.commands import GroupsMoved, PutProfile, RaiseFormats
 from app.core.cluster.state import FORMATS
 from app.core.errors import CommandRefused, Conflict, Unavailable
@@ -495,6 +498,30 @@ def test_dry_run_reports_effect_of_disk_change_and_changes_nothing(machine_with)
     with pytest.raises(CommandRefused, match="is already a disk of this server"):
         rehearse(lambda disks: disks.add(["/disks/a"]))
     assert (machine.writer.state(), machine.bay.at) == (state, known)
+
+
+@pytest.mark.parametrize(("disks", "size", "effect"), [(1, 0.1, "reduces the"), (1, 1, "adds no"), (4, 1, "")])
+def test_disk_add_warns_of_less_usable_space_before_it_adds_the_disk(machine_with, monkeypatch, disks, size, effect):
+    machine, path, warned = machine_with(disks), f"/disks/new@{size}", []
+    machine.settle()
+    health = {"server": NodeHealth("server", True, 1, machine.report())}
+    rehearse = partial(
+        Rehearsal(machine.commands, SimpleNamespace(health=lambda: health), wide=False).disks, machine.bay
+    )
+    endpoints = {one.path: one for one in disk_endpoints(dict, ChangedDisks(machine.changes, rehearse, list))}
+
+    def request(_client, _method, target, content):
+        endpoint = endpoints[target.removeprefix("/v1")]
+        return endpoint.handler(SimpleNamespace(body=endpoint.body(**content))).root
+
+    monkeypatch.setattr(AdminClient, "request", request)
+    monkeypatch.setattr("app.cli.admin.client.print_error", lambda text: warned.append((text, path in machine.bay.at)))
+    assert main(["admin", "disk", "add", path, "--dev", "--json"]) == 0
+    assert machine.states()[path] == IN
+    assert len(warned) == bool(effect)
+    for text, was_added in warned:
+        assert re.fullmatch(f"warning: this change {effect} usable space: .* The limit is .*disk {path}", text)
+        assert not was_added
 
 
 def test_replace_and_add_refuse_a_disk_of_the_server_itself(machine_with):
