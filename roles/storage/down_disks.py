@@ -30,9 +30,12 @@ def down_disk_conditions(
     for device in filter(_is_down, devices):
         finding = _examine(settings, state, device, working)
         registered = device_with_id(state, device.device_id)
+        machine = _machine_name(state, settings.node_id)
         if finding.is_replaced or (registered and not is_given_up(registered)):
             name = settings.node_id + (f"/device-{registered.number}" if registered else f" {device.root}")
-            found[device.device_id] = _condition(name, device.root, _machine_name(state, settings.node_id), finding)
+            found[device.device_id] = _condition(name, device.root, machine, finding)
+        elif not registered and settings.node_id in state.placement.nodes:
+            found[device.device_id] = _unused(device.root, machine, finding)
     return found
 
 
@@ -52,6 +55,17 @@ def _examine(settings: StorageOptions, state: ClusterState, device: IsolatedDevi
 
 def _machine_name(state: ClusterState, node_id: str) -> str:
     return next((machine.name for machine in state.roster.machines if machine.file_host == node_id), node_id)
+
+
+def _unused(path: Path, machine: str, finding: _Finding) -> Condition:
+    """The machine expects a disk at each path of its settings, also after `remove-devices`."""
+    message = f"disk {path} is down, and is not a device of the cluster: {finding.reason}"
+    remedy = (
+        f"if you have removed it, list only the other disks in `devices` in node.toml on {machine}, and run "
+        f"`zapfs admin node restart {machine} --wait`. Otherwise check its mount, its cable and `smartctl -a`"
+    )
+    size = limits.CONDITION_CHARS_MAX
+    return codes.DISK_DOWN(message[:size], subject=str(path)[:size], remedy=remedy[:size])
 
 
 def _condition(name: str, path: Path, machine: str, finding: _Finding) -> Condition:

@@ -31,7 +31,7 @@ from app.core.placement.cluster_map import (
     replicated_profile,
 )
 from app.operations.node.data_dir import CannotStart
-from app.operations.storage import local_devices, replaced_disks
+from app.operations.storage import disk_paths, local_devices, replaced_disks
 from app.operations.storage.known_devices import KnownDevices
 from app.runtime import mounts
 from app.services.cluster.admin import ClusterStatus
@@ -388,6 +388,23 @@ def test_removed_disk_is_closed_and_registered_again_after_a_new_mount(site):
     site.path.parent.with_name("old a").rename(site.path)
     site.step()
     assert site.states() == {4: WAITING}
+
+
+def test_removed_disk_that_is_gone_is_to_be_deleted_from_the_settings(site_with, monkeypatch):
+    site = site_with("ab")
+    number = replaced_disks.device_with_id(site.state(), replaced_disks.identify(site.path)).number
+    site.apply(SetDeviceState, (number,), DRAINING)
+    site.settle()
+    site.apply(RemoveDevices, (number,))
+    site.step()
+    monkeypatch.setattr(disk_paths, "missing_mount", lambda path, _: f"{path} is not mounted")
+    site.swap()
+    (down,) = (one for one in site.reports["file-c"].report.conditions if one.code == "disk_down")
+    assert "is not a device of the cluster" in down.message
+    assert down.remedy.startswith("if you have removed it, list only the other disks in `devices` in node.toml on c")
+    site.settings = replace(site.settings, devices=site.settings.devices[1:])
+    site.boot()
+    assert site.complaints() == []
 
 
 @pytest.fixture
