@@ -166,14 +166,14 @@ class NodeMachine:
         return "\n".join(line[:300] for line in lines[-40:])
 
 
-def start_cluster(machines: Sequence[NodeMachine]) -> None:
+def start_cluster(machines: Sequence[NodeMachine], disks: int = 1) -> None:
     """Make a cluster of three new machines, and wait until any one of them may fail."""
     first, *others = machines
     first.enrol("node", "init")
     first.wait_ready()
     for machine, token in zip(others, first.printed_tokens(), strict=True):
         machine.enrol("node", "join", token)
-    first.wait_highly_available(*(machine.name for machine in machines))
+    first.wait_highly_available(*(machine.name for machine in machines), disks=disks)
     for machine in machines:
         machine.wait_ready()
 
