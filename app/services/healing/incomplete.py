@@ -8,6 +8,7 @@ so the blobs that are reported then are counted here until it resumes.
 from collections import deque
 from collections.abc import Mapping
 from functools import cache
+from typing import NamedTuple
 
 from app.core import limits
 from app.core.model import BlobId
@@ -28,11 +29,26 @@ _COUNTED_MS = limits.HEAL_RETRY_SECONDS * 1000
 _YOUNG_MS = limits.HEAL_WRITE_IN_PROGRESS_SECONDS * 1000
 
 
+class LastSweep(NamedTuple):
+    """The date at which a group's last sweep began, and whether it may have skipped blobs as too young."""
+
+    date_ms: int
+    has_young: bool
+
+
+NO_SWEEP = LastSweep(0, has_young=True)
+
+
+class _Kept(NamedTuple):
+    places: tuple[FragmentPlace, ...]
+    seen_ms: int
+
+
 class IncompleteBlobs:
     """Bounded: the oldest are left to the sweeps."""
 
     def __init__(self) -> None:
-        self._kept: dict[BlobId, tuple[FragmentPlace, ...]] = {}
+        self._kept: dict[BlobId, _Kept] = {}
         self._postponed: set[BlobId] = set()
         self._due: deque[BlobId] = deque()
         self._up: frozenset[int] = frozenset()
@@ -42,14 +58,15 @@ class IncompleteBlobs:
         self._kept.pop(blob_id, None)
         self._postponed.discard(blob_id)
 
-    def keep(self, blob: FragmentLocations, *, is_postponed: bool = False) -> None:
+    def keep(self, blob: FragmentLocations, now_ms: int, *, is_postponed: bool = False) -> None:
         """The blob is incomplete. `is_postponed`: or damaged, and no repair was tried."""
         if is_postponed:
             self._postponed.add(blob.blob_id)
             self._up = frozenset()  # so it is due at the next `take_due`
         else:
             self._postponed.discard(blob.blob_id)
-        self._kept[blob.blob_id] = tuple((index, number) for index, each in blob.where.items() for number in each)
+        places = tuple((index, number) for index, each in blob.where.items() for number in each)
+        self._kept[blob.blob_id] = _Kept(places, now_ms)
         while len(self._kept) > limits.HEAL_DAMAGED_KEPT_MAX:
             self.forget(next(iter(self._kept)))
 
@@ -61,17 +78,21 @@ class IncompleteBlobs:
         return [self._due.popleft() for _ in range(min(limit, len(self._due)))]
 
     def uncounted(
-        self, view: ClusterView, now_ms: int, swept_ms: Mapping[GroupKey, int]
+        self, view: ClusterView, now_ms: int, sweeps: Mapping[GroupKey, LastSweep]
     ) -> dict[BlobId, tuple[str, Exposure]]:
-        """The level and the exposure of those that sweeps may not have counted yet. `swept_ms`: the date of the last
-        sweep of each group that this node leads. With a long repair, the next one can be hours away."""
+        """The level and the exposure of those that sweeps may not have counted yet. `sweeps`: of the groups that
+        this node leads. With a long repair, the next one can be hours away."""
         placement = view.placement
 
-        def is_uncounted(blob_id: BlobId) -> bool:
+        def is_uncounted(blob_id: BlobId, seen_ms: int) -> bool:
             if blob_id in self._postponed or is_write_in_progress(blob_id, now_ms - _COUNTED_MS):
                 return True
             key = view.group_key_of(blob_id)
-            return key is not None and key in swept_ms and swept_ms[key] - _YOUNG_MS < blob_id_time_ms(blob_id) < now_ms
+            if key is None or (sweep := sweeps.get(key)) is None:
+                return False
+            if seen_ms < sweep.date_ms and not sweep.has_young:
+                return False  # its fragments may have been moved home meanwhile
+            return sweep.date_ms - _YOUNG_MS < blob_id_time_ms(blob_id) < now_ms
 
         @cache
         def judge(number: int, homes: tuple[int, ...], places: tuple[FragmentPlace, ...]) -> tuple[str, Exposure]:
@@ -84,6 +105,6 @@ class IncompleteBlobs:
 
         return {
             blob_id: judge(profile_number_of(blob_id), placement.homes(blob_id), places)
-            for blob_id, places in self._kept.items()
-            if placement.profile(blob_id) and is_uncounted(blob_id)
+            for blob_id, (places, seen_ms) in self._kept.items()
+            if placement.profile(blob_id) and is_uncounted(blob_id, seen_ms)
         }

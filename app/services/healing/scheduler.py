@@ -166,8 +166,8 @@ class HealingScheduler:
         Scrubber.verified_ms."""
         view = self._cluster.view()
         self._sweeps.update_led_groups(view, self._clocks.monotonic_ms())
-        swept_ms = {key: state.swept_ms for key, state in self._sweeps.ledger.groups.items()}
-        young = self._incomplete.uncounted(view, self._clocks.sources.now_ms(), swept_ms)
+        sweeps = {key: state.last_sweep for key, state in self._sweeps.ledger.groups.items()}
+        young = self._incomplete.uncounted(view, self._clocks.sources.now_ms(), sweeps)
         return self._sweeps.ledger.reports(view, self._repairer.damaged, young, self._scrubber.verified_ms())
 
     def reopened(self) -> Mapping[int, int]:

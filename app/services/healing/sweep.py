@@ -46,7 +46,7 @@ from app.services.healing.digests import (
     digests_by_group,
 )
 from app.services.healing.doubts import CONFIRMATION_MS, Doubts
-from app.services.healing.incomplete import IncompleteBlobs
+from app.services.healing.incomplete import NO_SWEEP, IncompleteBlobs, LastSweep
 from app.services.healing.redundancy import (
     CLOCK_SKEW_MS_MAX,
     CRITICAL,
@@ -151,7 +151,7 @@ class GroupState:
     `moves_ms`: when a node last reported progress in moving many fragments. `is_urgent`: it has critical blobs, and no
     repair was tried since they were counted; blobs that cannot be repaired must not hold up other groups.
     `disks_survived`: of its weakest blob, under the same proviso.
-    `swept_ms`: the date at which its last walk began. `doubts`: about blobs with too few fragments.
+    `doubts`: about blobs with too few fragments.
     `awaited`: the homes without room, if only they keep it from being repaired; `awaited_ms`: since when."""
 
     since_ms: int
@@ -162,7 +162,7 @@ class GroupState:
     has_work: bool = False
     is_complete: bool = False
     recount_ms: int = 0
-    swept_ms: int = 0
+    last_sweep: LastSweep = NO_SWEEP
     lacks_fragments: bool = False
     is_verified: bool = False
     moves_ms: int = 0
@@ -495,7 +495,7 @@ class GroupSweeper:
         is_untried = not walk.repairs or bool(awaited)
         state.is_urgent = is_untried and found.counts.has_critical
         state.disks_survived = found.counts.disks_survived if is_untried else math.inf
-        state.swept_ms = walk.date_ms
+        state.last_sweep = LastSweep(walk.date_ms, found.has_young)
         state.recount_ms = walk.at_ms + limits.HEAL_WRITE_IN_PROGRESS_SECONDS * 1000 if found.has_young else 0
         state.doubts, state.prefetched = found.doubts, None  # digests from before a repair are outdated
         if found.doubts.is_unconfirmed:
@@ -575,7 +575,7 @@ class GroupSweeper:
             if found.is_complete:
                 self._incomplete.forget(blob_id)
             else:
-                self._incomplete.keep(blob)
+                self._incomplete.keep(blob, now_ms)
             return not (found.has_work or found.awaited)
         if not batch.silent:
             if not is_home_away:  # otherwise the blob may still exist there
@@ -592,7 +592,7 @@ class GroupSweeper:
         batch = self._find(walk, blob_id)
         for blob in batch.blobs:
             self._ask_other_devices(walk, batch, [blob])
-            self._incomplete.keep(blob, is_postponed=True)
+            self._incomplete.keep(blob, now_ms, is_postponed=True)
 
     def _find(self, walk: GroupWalk, blob_id: BlobId) -> BlobBatch:
         batch = find_blob(self._data.device, walk.devices_to_ask(), blob_id)

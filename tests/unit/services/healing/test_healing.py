@@ -1,7 +1,7 @@
 """Healing on devices in memory, one rule at a time; tests/model/healing.py is everything at once."""
 
 from dataclasses import replace
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 import pytest
 
@@ -24,6 +24,7 @@ from app.core.placement.cluster_map import (
 from app.ports.storage import ChunkStoreStats, DeviceHealth
 from app.services.healing.doubts import CONFIRMATION_MS
 from app.services.healing.redundancy import CRITICAL, FULL, LOST, REDUCED
+from app.services.healing.repair import FragmentRepairer
 from roles.storage.node_devices import NodeDevices
 from tests.model.healing import problems
 from tests.support.storage.healing import SETTLED_S, calm_world, heal, holds, homes, lose, written
@@ -193,6 +194,28 @@ def test_incomplete_write_is_counted_immediately_and_repaired_when_device_return
     world.heal([other], ("repair_queue",))
     assert holds(world, blob, place)
     assert ledger(world) == (0, 0, 0, 0)
+
+
+def test_incomplete_write_leaves_the_counts_when_a_sweep_finds_it_complete():
+    world = calm_world()
+    world.write()
+    blob = next(iter(world.live.values()))
+    (_, first), *_, place = homes(world, blob)
+    leader, other = world.node_of(first), world.node_of(homes(world, blob)[1][1])
+    lose(world, blob, place)
+    with patch.object(FragmentRepairer, "restore_missing", return_value=[]):
+        leader.suspects.blobs.append(blob.name.blob_id)
+        world.heal([leader], ("repair_queue",))
+    assert ledger(world) == (0, 1, 0, 0)
+    other.suspects.blobs.append(blob.name.blob_id)
+    world.heal([other], ("repair_queue",))
+    assert holds(world, blob, place)
+    world.tick(limits.HEAL_RETRY_SECONDS + 1)
+    world.hear()
+    world.heal([leader], ("compare", "repair"))
+    world.tick(SETTLED_S)
+    world.hear()
+    assert ledger(world) == (1, 0, 0, 0)
 
 
 def test_a_blob_its_writer_may_still_be_at_is_not_judged():
