@@ -8,7 +8,7 @@ from app.core.limits import KIB, MIB
 from tests.chaos.full.installations import OneServer, ThreeMachines
 from tests.chaos.full.scenario import Case, Scenario
 
-pytestmark = [pytest.mark.system, pytest.mark.timeout(1500)]
+pytestmark = [pytest.mark.system, pytest.mark.timeout(2400)]
 
 SIZES_MIB = (96, 128, 160, 192)
 CASES = {

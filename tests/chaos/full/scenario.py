@@ -157,7 +157,7 @@ class Scenario:
             self._operator.consider(status)
             return False
 
-        self._await(step)
+        self._await(step, seconds=3 * _SECONDS_MAX)  # each step may start a move
 
     def _await(self, condition, seconds=_SECONDS_MAX):
         """Returns the first status that meets the condition."""
