@@ -39,7 +39,7 @@ class DiskFacts:
     """A device of a reachable host. `name`: the subject of its conditions, which on a server is its path.
 
     `is_out`: it was marked out because it is down. `is_small`: it limits the space or the redundancy. `has_errors`:
-    fragments on it were damaged or unreadable. `blocks_move`: it is full, and a move needs space on it.
+    it had damaged data, or was down, lately. `blocks_move`: it is full, and a move needs space on it.
     `lacks_room`: a rebuild needs more space on it, now or after a failure.
     `own_step`: the next step from its host, which has examined its directory."""
 

@@ -167,11 +167,12 @@ def _reduced(facts: Facts, _: str) -> _Steps:
     steps = [*_missing(facts), *_stopped_work(facts)]
     if _full(facts) and not (facts.is_moving or facts.waits_for_space):  # they cannot take their missing fragments
         steps += _more_space(facts, _full(facts))
-    steps = (
-        steps or _arrivals(facts) or [_step(StepKind.AWAIT_MOVE if facts.is_moving else StepKind.AWAIT_REPAIR, facts)]
-    )
-    damaged = [disk for disk in facts.disks if disk.has_errors and not disk.is_down]
-    return [_step(StepKind.CHECK_DISK, facts, disks=damaged), *steps] if damaged and not _missing(facts) else steps
+    if steps:
+        return steps
+    damaged = [disk for disk in facts.disks if disk.has_errors]
+    check = [_step(StepKind.CHECK_DISK, facts, disks=damaged)] if damaged else []
+    work = StepKind.AWAIT_MOVE if facts.is_moving else StepKind.AWAIT_REPAIR
+    return [*check, *(_arrivals(facts) or [_step(work, facts)])]
 
 
 def _critical(facts: Facts, subject: str) -> _Steps:

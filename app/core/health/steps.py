@@ -103,7 +103,7 @@ _TEXTS: Final[Mapping[StepKind, str | Mapping[InstallationKind, str]]] = {
         _NODES: _REMOVE_DEVICES,
         _ROLES: _REMOVE_DEVICES,
     },
-    StepKind.CHECK_DISK: "check {disks} with `smartctl -a`, because fragments on {them} were damaged or unreadable",
+    StepKind.CHECK_DISK: "check {disks} with `smartctl -a`, because of errors such as damaged data or a disconnection",
     StepKind.ADD_DISK: {
         _ONE_DISK: "enlarge the disk, or add disks as docs/reference/disks.md describes",
         _SERVER: "add disks with `zapfs admin disk add DIRECTORY`",

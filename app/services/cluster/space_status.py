@@ -36,7 +36,7 @@ class SpaceStatus:
         yield from self._stopped_work(placement, health, down)
         if down:
             yield from self._not_rebuilt(placement, health)
-        elif not placement.pending:
+        elif not placement.pending and not any(device.silent for device in placement.devices.values()):
             yield from self._no_room_to_rebuild(placement, health)
         if not placement.pending:
             yield from self._small_disk(placement, health)

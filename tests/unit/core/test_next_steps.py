@@ -210,6 +210,11 @@ def test_damage_during_a_move_is_not_attributed_to_the_move():
     assert chosen(codes.REDUNDANCY_REDUCED, replace(facts, is_drain_damaged=True)) == [StepKind.DELETE_DAMAGED]
 
 
+def test_disk_with_earlier_errors_is_not_blamed_for_a_lack_of_space():
+    facts = Facts(SERVER, disks=(replace(DISK, has_errors=True, is_full=True),))
+    assert chosen(codes.REDUNDANCY_REDUCED, facts) == [StepKind.ADD_DISK, StepKind.FREE_SPACE]
+
+
 def test_deletion_of_damaged_objects_is_not_advised_while_a_disk_is_missing():
     facts = Facts(ROLES, disks=(replace(DISK, is_down=True),), is_drain_damaged=True)
     assert StepKind.DELETE_DAMAGED not in chosen(codes.REDUNDANCY_REDUCED, facts)

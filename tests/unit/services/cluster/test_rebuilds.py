@@ -129,6 +129,14 @@ def test_early_warning_needs_a_rebuild_that_would_help_and_not_fit(disks, profil
     assert [one.subject.startswith(limit) for one in found] == ([True] if limit else [])
 
 
+def test_no_early_warning_asks_for_disks_while_a_machine_that_may_return_is_marked_out():
+    hosts = FilledHosts(*[FOUR] * 4, percent=55)
+    hosts.outage("a4")
+    hosts.settle()
+    hosts.fill(75)
+    assert (hosts.marked_out(), hosts.placement.pending, hosts.conditions(NO_ROOM, "a4")) == ({"a4"}, {}, [])
+
+
 @pytest.mark.parametrize("percent", [0, 25])
 @pytest.mark.parametrize("disks", [[(2, 3, 4, 4)] * 3, [[2], [3], [4]], [(1, 2), (2, 2), (2, 3), (3, 3)]])
 def test_lightly_filled_unequal_disks_cause_no_warning(disks, percent):
