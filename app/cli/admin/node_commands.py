@@ -5,6 +5,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from app.cli.admin.spec import AdminCommand, Arguments, SendRequest, ServerUnavailable, given_fields
+from app.cli.hints import with_options
 from app.cli.output import format_health, format_json, format_table, print_error, print_lines
 from app.core.model import iso_time
 
@@ -115,7 +116,7 @@ def _wait(send: SendRequest, given: Arguments, is_done: Callable[[Listing], bool
 
 
 def _show(given: Arguments, listing: Listing) -> None:
-    print_lines([format_json(listing)] if given["json"] else format_machines(listing))
+    print_lines([format_json(listing)] if given["json"] else format_machines(with_options(listing, given)))
 
 
 def _remove(send: SendRequest, given: Arguments) -> int:

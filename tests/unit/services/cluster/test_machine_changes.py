@@ -13,6 +13,8 @@ from app.cli.admin.spec import ServerUnavailable
 from app.core.cluster.commands import PutProfile, PutRoster, RegisterNode
 from app.core.cluster.machines import ANNOUNCED, RESIGNING, VOTING, Machine, Roster
 from app.core.errors import CommandRefused
+from app.core.health import codes
+from app.core.health.verdict import Verdict
 from app.operations.node.data_dir import CannotStart
 from tests.support.cluster.simulated_machines import SimulatedCluster
 from tests.support.console_cluster import ConsoleCluster
@@ -316,6 +318,15 @@ def test_waiting_for_a_restart_connects_again_when_its_node_does_not_respond(thr
     )
     assert three.machines["b"].restarts == 1
     assert "waiting for a response: it uses TLS" in capsys.readouterr().err
+
+
+def test_next_steps_after_a_restart_repeat_the_options(three, capsys):
+    listing = three.status.listing()
+    paused = codes.REPAIR_PAUSED(remedy="run `zapfs admin check`")
+    listing["health"] = Verdict("warning", ready=True, readable=True, writable=True, conditions=(paused,)).as_json()
+    given = {"machine": [], "all": False, "cancel": False, "wait": True, "json": False, "data_dir": "/srv/node"}
+    node_commands.NODE_COMMANDS["restart"].runs(lambda *_: listing, given)
+    assert "`zapfs admin check --data-dir /srv/node`" in capsys.readouterr().out
 
 
 def test_restart_of_the_only_voting_node_needs_consent():
