@@ -13,7 +13,7 @@ from pathlib import Path
 from app.cli.node import service
 from app.cli.node.new_disks import DRY_RUN, NewDisks, connected
 from app.cli.node.plan import MachinePlan
-from app.cli.output import print_lines
+from app.cli.output import print_error, print_lines
 from app.core.cluster.upgrade import ROLLBACK_RELEASE
 from app.core.errors import CommandRefused
 from app.core.foreign_text import shell_word
@@ -21,7 +21,9 @@ from app.core.placement.cluster_map import DRAINING, OUT, WAITING
 from app.operations.node.data_dir import CannotStart, InvalidSetting
 from app.operations.storage import disk_paths, replaced_disks
 from app.operations.storage.replaced_disks import device_with_id
+from app.runtime import physical_disks
 from app.services.cluster.changes import DeviceSelection
+from app.services.cluster.space_warnings import SUBJECT, SpaceWarning
 
 
 def run(given: argparse.Namespace, plan: MachinePlan) -> int:
@@ -47,16 +49,19 @@ class DiskAddition(NewDisks):
         present = replaced_disks.present_devices(self._host)
         try:
             new = [path for path in paths if not self._is_accepted(path, present)]
+            warning = SpaceWarning()
             if new:
                 self._check(new, present, listed)
-                if self._warn(new).is_reduction and not force:
+                self._warn_of_sharing(new, present)
+                warning = self._warn(new)
+                if warning.is_reduction and not force:
                     raise CannotStart("nothing was changed. Add larger or more disks, or use --force to add these")
             if is_dry_run:
                 return [DRY_RUN]
             for path, device_id in self._accept(new).items() if new else ():
                 replaced_disks.record_added(self._host, path, device_id)
                 present[path] = device_id
-            return self._put_in_service({path: present[path] for path in paths})
+            return self._put_in_service({path: present[path] for path in paths}, warning)
         except CommandRefused as refusal:
             raise CannotStart(refusal.message) from refusal
 
@@ -95,7 +100,12 @@ class DiskAddition(NewDisks):
                 "command; no restart is needed"
             )
 
-    def _put_in_service(self, disks: Mapping[str, str]) -> list[str]:
+    def _warn_of_sharing(self, paths: Sequence[str], present: Mapping[str, str]) -> None:
+        backings = {path: physical_disks.backing_of(path) for path in (*self._others(present), *map(Path, paths))}
+        for line in physical_disks.sharing_warnings(backings):
+            print_error(f"warning: {line}. Use one directory on each disk")
+
+    def _put_in_service(self, disks: Mapping[str, str], shown: SpaceWarning) -> list[str]:
         devices = {path: self._await_report(path, device_id) for path, device_id in disks.items()}
         waiting = tuple(device.number for device in devices.values() if device.state == WAITING)
         lines = [
@@ -107,5 +117,5 @@ class DiskAddition(NewDisks):
         if waiting and self._is_joining_or_leaving():
             return [*lines, "The new devices wait, because this machine is joining or leaving."]
         effects = self._changes.add(DeviceSelection(waiting))["effects"] if waiting else []
-        notes = (f"note: {line}" for line in effects)
+        notes = (f"note: {line}" for line in effects if not (shown.text and line.startswith(SUBJECT)))
         return [*lines, *notes, "`zapfs admin cluster status` shows the progress of the rebalancing."]

@@ -81,7 +81,7 @@ def test_full_cluster_gets_disks_and_restarts_without_a_critical_verdict(tmp_pat
         added = {machine: mount(stack, machine.root / "large", "4g") for machine in machines}
         first = a.run("node", "add-disk", str(added[a]))
         assert first.returncode == 0, first.stderr
-        assert "adds no usable space" in first.stderr
+        assert "no usable space" in first.stderr
         assert "The limit is the size of host file-" in first.stderr
         b.output("node", "add-disk", str(added[b]))
         assert "is now device 6" in c.output("node", "add-disk", str(added[c]))

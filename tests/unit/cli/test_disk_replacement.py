@@ -36,6 +36,7 @@ from app.operations.storage.known_devices import KnownDevices
 from app.runtime import mounts
 from app.services.cluster.admin import ClusterStatus
 from app.services.cluster.changes import ClusterChanges
+from app.services.cluster.space_warnings import SUBJECT, SpaceWarning
 from roles.file_agent import FileHost
 from tests.support.cluster.zones import ZonedState
 from tests.support.descriptors import open_descriptors
@@ -487,6 +488,19 @@ def test_disk_that_reduces_the_usable_space_needs_force(finalized, monkeypatch, 
     assert not site.disk("b").exists()
     site.add_disks("b", force=True)
     assert site.states() == {OLD: IN, 4: IN}
+
+
+def test_dry_run_warns_of_a_directory_on_a_disk_in_use(finalized, capsys):
+    finalized.add_disks("b", is_dry_run=True)
+    assert f"would be lost together: {finalized.path}, {finalized.disk('b')}" in capsys.readouterr().err
+
+
+def test_warning_about_the_space_is_printed_once(finalized, monkeypatch, capsys):
+    warning = SpaceWarning(f"{SUBJECT} adds no usable space")
+    for module in ("space_warnings", "changes"):
+        monkeypatch.setattr(f"app.services.cluster.{module}.space_warning", lambda *_: warning)
+    lines = finalized.add_disks("b")
+    assert "\n".join([capsys.readouterr().err, *lines]).count("no usable space") == 1
 
 
 def test_before_the_finalization_a_disk_must_be_listed_for_the_previous_release(site):
