@@ -40,6 +40,8 @@ def with_options(response: Any, given: Mapping[str, Any]) -> Any:
 
     if not isinstance(response, dict):
         return response
+    if "suggestions" in response and "advice" in response:
+        return {**response, "advice": [_COMMAND.sub(completed, line) for line in response["advice"]]}
     if "health" in response:
         return {**response, "health": with_options(response["health"], given)}
     is_verdict = "conditions" in response and "readable" in response

@@ -13,7 +13,7 @@ from app.config import values
 from app.core.foreign_text import Verbatim, printable
 from app.core.harm import Harm, consent_flag
 from app.core.health.causes import explain
-from app.core.health.codes import DATA_DIR_SHARES_DISK
+from app.core.health.codes import DATA_DIR_SHARES_DISK, MORE_SPACE_POSSIBLE
 from app.core.health.conditions import CRITICAL, READS, WRITES
 from app.core.health.verdict import Verdict
 from app.core.limits import TIB
@@ -195,6 +195,7 @@ def format_time(at_ms: int) -> str:
 
 
 Row = Mapping[str, Any]
+_ADVICE: Final = (DATA_DIR_SHARES_DISK.code, MORE_SPACE_POSSIBLE.code)  # the notices that a status shows in full
 
 
 def format_status(response: Row) -> list[str]:
@@ -246,7 +247,7 @@ def format_health(status: Row, width: int) -> list[str]:
         else:
             lines.append(label.ljust(width) + problem.message)
         lines += ["  next step".ljust(width) + next_step] if next_step else []
-    for advice in (each for each in verdict.conditions if each.code == DATA_DIR_SHARES_DISK.code):
+    for advice in (each for each in verdict.conditions if each.code in _ADVICE):
         lines += ["advice".ljust(width) + advice.message, "  next step".ljust(width) + advice.remedy]
     return lines
 

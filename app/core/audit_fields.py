@@ -28,7 +28,7 @@ RECORDED: Final = _names(
     "new_name new_path new_username node_id nodes operation path paths policy prefix prefixes raft_address rates "
     "reason region remote remote_class remove_tags replaced service service_key snapshot status storage_class subject "
     "tags target_bucket thumbprints time to trust url username version version_id by devices from_nodes job root_user "
-    "warnings "
+    "suggestions warnings "
     "add_external external issuer joined ldap_user left provider remove_external names address "
     "login_client_id login_scopes optional_claims subject_claim "
     # IAM and STS

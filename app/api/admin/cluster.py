@@ -120,7 +120,6 @@ def _status_endpoints(status: ClusterStatus) -> list[Endpoint]:
     lists: tuple[tuple[str, Callable[[], Any], str], ...] = (
         ("nodes", status.nodes, "List every file host, and each gateway that has sent a heartbeat."),
         ("devices", status.devices, "List every device with its state, status and usage."),
-        ("profiles", status.profiles, "List every redundancy profile, with counts of its blobs by redundancy."),
     )
     list_endpoints = [
         Endpoint(
@@ -145,6 +144,7 @@ def _status_endpoints(status: ClusterStatus) -> list[Endpoint]:
             response=UntypedResponse,
         ),
         *list_endpoints,
+        _profiles_endpoint(status),
         Endpoint(
             "GET",
             "/cluster/layout",
@@ -155,6 +155,23 @@ def _status_endpoints(status: ClusterStatus) -> list[Endpoint]:
             response=UntypedResponse,
         ),
     ]
+
+
+def _profiles_endpoint(status: ClusterStatus) -> Endpoint:
+    def listed(request: AdminRequest) -> UntypedResponse:
+        suggestions = status.profile_suggestions() if request.query.get("suggestions") == "true" else {}
+        return UntypedResponse({"profiles": status.profiles(), **suggestions})
+
+    return Endpoint(
+        "GET",
+        "/cluster/profiles",
+        "ListProfiles",
+        "List every redundancy profile, with counts of its blobs by redundancy.",
+        listed,
+        SYSTEM_SCOPE,
+        response=UntypedResponse,
+        query={"suggestions": "true: also compare profiles for the devices in service, and recommend one."},
+    )
 
 
 def _selected(body: Any) -> DeviceSelection:

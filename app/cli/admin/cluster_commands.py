@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from app.cli import output
 from app.cli.admin.layout_progress import conversion_outcome, drain_outcome
+from app.cli.admin.profile_suggestions import PROFILES_PATH, format_profiles
 from app.cli.admin.spec import AdminCommand, Arguments, RequestBody
 from app.cli.output import ProgressOf, parse_size
 
@@ -90,7 +91,10 @@ CLUSTER_COMMANDS: Final[Mapping[str, AdminCommand]] = {
     "nodes": AdminCommand("list file hosts and gateways", "GET", f"{_CLUSTER}/nodes", shown=output.format_rows),
     "devices": AdminCommand("list devices", "GET", f"{_CLUSTER}/devices", shown=output.format_rows),
     "profiles": AdminCommand(
-        "list storage classes with their redundancy", "GET", f"{_CLUSTER}/profiles", shown=output.format_rows
+        "list storage classes with their redundancy, and recommend a profile for the disks",
+        "GET",
+        PROFILES_PATH,
+        shown=format_profiles,
     ),
     "layout": AdminCommand(
         "show which devices store each placement group", "GET", f"{_CLUSTER}/layout", shown=output.format_layout

@@ -15,6 +15,7 @@ from urllib.parse import urlsplit
 from app.adapters.cluster.joining import TokenText
 from app.cli.admin.client import RequestRefused, ServerUnavailable
 from app.cli.admin.node_commands import MACHINES_PATH, Listing, format_machines
+from app.cli.admin.profile_suggestions import mention_lines
 from app.cli.node import checks, database_trial, enrolment, port_check, running_node, service
 from app.cli.node.own_address import only_address, resolve_address
 from app.cli.node.plan import MachinePlan, read_plan
@@ -181,7 +182,8 @@ def start_service(given: argparse.Namespace, source: SettingsSource) -> int:
 
     running_node.wait(why_waiting)
     if plan.machine.is_full:
-        print_lines([*format_machines(running_node.admin_client(settings.data_dir).request("GET", MACHINES_PATH)), ""])
+        client = running_node.admin_client(settings.data_dir)
+        print_lines([*format_machines(client.request("GET", MACHINES_PATH)), "", *mention_lines(client.request)])
     announce(given, source)
     return 0
 

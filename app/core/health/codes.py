@@ -840,6 +840,12 @@ DATA_DIR_SHARES_DISK: Final = ConditionKind(
     "the data directory is on the same disk as a device",
     "give the data directory a disk of its own; see docs/reference/recovery.md",
 )
+MORE_SPACE_POSSIBLE: Final = ConditionKind(
+    "more_space_possible",
+    INFO,
+    "the recommended profile would add at least 30 % of usable space",
+    "none is required; `zapfs admin cluster profiles` shows what the change gives up, and its command",
+)
 SITE_READ_ONLY: Final = ConditionKind(
     "site_read_only",
     INFO,

@@ -130,6 +130,11 @@ class Capacity:
         least = min(room.values(), default=0)
         return Bound(least, tuple(sorted(number for number, each in room.items() if each <= least * _LIMITING)))
 
+    def usable_with(self, profile: Profile, places: Mapping[int, int]) -> int:
+        """As `bound`, for a profile whose map gives each device this many places."""
+        shares = {number: held / self._placement.groups / profile.needed for number, held in places.items()}
+        return min(self._room(self._placement, profile, shares, {}).values(), default=0)
+
     def expected(self, target: Placement, converted: str = "") -> dict[int, Fill]:
         """As `projected`, but a device keeps what it stores beyond its present share, such as the fragments of full or
         failed devices. That space is not free before they have moved, and they may have nowhere to go."""

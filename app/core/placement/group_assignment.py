@@ -677,6 +677,12 @@ def _map(placement: Placement, width: int, former: GroupMap | None) -> GroupMap:
     return tuple(_with_moves_inside_zones(placement, *homes) for homes in zip(former, groups, strict=True))
 
 
+def bounds_of_new_map(placement: Placement, width: int) -> SpreadBounds:
+    """Those within which `with_missing_maps` would assign the groups of this width. A device must be IN."""
+    plan = _plan(placement, width, None)
+    return spread_bounds(devices_in(placement), placement.nodes, width, plan.of_node if plan else 0)
+
+
 def _homes_of_bytes(placement: Placement, width: int, groups: GroupMap) -> GroupMap:
     """The homes that hold each group's data at present."""
     still = placement.pending.get(width, frozenset())

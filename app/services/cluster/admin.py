@@ -72,6 +72,7 @@ from app.services.cluster.metadata_status import (
 from app.services.cluster.moves import DiskPaths, blocked_moves, conversion_conditions
 from app.services.cluster.node_encryption import node_tls_conditions, node_tls_status
 from app.services.cluster.node_steps import with_node_steps
+from app.services.cluster.profile_advice import ProfileAdvice
 from app.services.cluster.profile_shortfalls import profile_shortfall
 from app.services.cluster.redundancy_history import FULL, LEVELS, LOST, UNKNOWN, RedundancyHistory
 from app.services.cluster.redundancy_levels import (
@@ -137,6 +138,7 @@ class ClusterStatus:
         """What a manager of such a cluster has found out by itself during an outage."""
         self.disk_paths: Callable[[], DiskPaths] = empty_dict
         self._space = SpaceStatus(is_cluster=copies is None)
+        self._advice = ProfileAdvice(is_cluster=copies is None)
         self._stored: set[int] = set()  # profiles that had chunks when they could last be counted
         self.history = history or RedundancyHistory(now_ms)
         self._transition = TransitionStatus()
@@ -429,6 +431,7 @@ class ClusterStatus:
         down = {device.number for device in _down_devices(placement, health, self._silent_hosts(health))}
         yield from self._space.conditions(placement, health, down, self.disk_paths())
         yield from conversion_conditions(placement)
+        yield from self._advice.conditions(placement, health)
         if self.is_converting():
             yield codes.CONVERTING()
         if self._copies is None:
@@ -595,6 +598,10 @@ class ClusterStatus:
             }
             for number, profile in sorted(placement.profiles.items())
         ]
+
+    def profile_suggestions(self) -> JsonObject:
+        """The profiles that suit the devices; see ProfileAdvice.report. Not for polling."""
+        return self._advice.report(self._cluster.state(), self._heartbeats.health())
 
     def layout(self) -> JsonObject:
         """The placement maps: the home devices of every group."""
