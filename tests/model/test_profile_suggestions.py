@@ -1,5 +1,5 @@
-"""Each statement of `zapfs admin cluster profiles` about the installations of space.py is checked by running the printed
-command, uploading through the real write path, and counting what the disks then hold."""
+"""Each statement of `zapfs admin cluster profiles` about the installations of space.py is checked by running the
+printed command, uploading through the real write path, and counting what the disks then hold."""
 
 from contextlib import suppress
 from itertools import product

@@ -117,5 +117,5 @@ class DiskAddition(NewDisks):
         if waiting and self._is_joining_or_leaving():
             return [*lines, "The new devices wait, because this machine is joining or leaving."]
         effects = self._changes.add(DeviceSelection(waiting))["effects"] if waiting else []
-        notes = (f"note: {line}" for line in effects if not (shown.text and line.startswith(SUBJECT)))
+        notes = (f"note: {line}" for line in effects if not (shown.text and str(line).startswith(SUBJECT)))
         return [*lines, *notes, "`zapfs admin cluster status` shows the progress of the rebalancing."]

@@ -2,7 +2,7 @@
 
 Three machines with four disks each hold 33 % of their size as three copies. 4+2 holds 67 %, but has no redundancy left
 during every reboot. 5+4 puts three fragments on each machine, so it survives a machine and a further disk, and holds
-56 %. It is recommended there, but not with three disks each: its write quorum is seven, and only six disks would remain.
+56 %. It is recommended there, but not with three disks each: its write quorum is seven, and only six would remain.
 
 No map is computed, which takes a second for 1,200 disks. The shares of the devices determine every figure.
 """
@@ -77,7 +77,7 @@ class Suggestion:
 
 
 class ProfileChoice(NamedTuple):
-    """`suggestions` ascend by usable space, and include the other two. `raw_bytes`: of the devices in service."""
+    """The `suggestions` ascend by usable space, and include the other two. `raw_bytes`: of the devices in use."""
 
     suggestions: tuple[Suggestion, ...]
     present: Suggestion
@@ -151,8 +151,8 @@ def _is_better(one: Suggestion, other: Suggestion) -> bool:
 
 
 class _Spread(NamedTuple):
-    """`places`: the fragments of each device, with one chunk in each group. `margin`: it counts devices.
-    `devices_after_host`: how many may fail in addition to any one host; below 1 if none."""
+    """How a profile lies on the devices. `places`: the fragments of each, with one chunk in each group. `margin`: it
+    counts devices. `devices_after_host`: how many may fail in addition to any one host; below 1 if none."""
 
     places: Mapping[int, int]
     margin: Margin
@@ -202,8 +202,8 @@ class _Assessor:
                 for rest in [Counter(number for number in group if hosts[number] != host)]
             )
 
-        survived = (count(placement, profile) for count in (host_losses_survived, disk_losses_survived))
-        margin = Margin(*survived, zone_losses_survived(placement, profile))
+        counts = host_losses_survived, disk_losses_survived, zone_losses_survived
+        margin = Margin(*(count(placement, profile) for count in counts))
         places = Counter(number for group in groups for number in group)
         return _Spread(places, margin, min(map(after_host, groups)))
 

@@ -42,8 +42,8 @@ class ProfileAdvice:
         return codes.MORE_SPACE_POSSIBLE.each([self._mention])
 
     def report(self, state: ClusterState, health: Health) -> dict[str, Any]:
-        """`suggestions`: a row for each profile. `advice`: sentences about the recommended one. `mention`: the message
-        of the condition, "" unless the gain is clear."""
+        """For the admin API. `suggestions`: a row for each profile. `advice`: sentences about the recommended one.
+        `mention`: the message of the condition, "" unless the gain is clear."""
         choice = choose_profile(state.placement, health, is_cluster=self._is_cluster)
         if choice is None:
             return {"suggestions": [], "advice": [_NO_CHOICE], "mention": ""}

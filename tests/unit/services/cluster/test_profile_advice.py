@@ -39,7 +39,7 @@ CODE = codes.MORE_SPACE_POSSIBLE.code
 
 
 def installation(hosts, profile=None, zones="a", groups=256):
-    """`hosts`: the size of each machine's disks, in TiB."""
+    """A cluster in service. `hosts`: the size of each machine's disks, in TiB."""
     state = ZonedState(groups=groups)
     for number, sizes in enumerate(hosts):
         disks = {os.urandom(16).hex(): size * TIB for size in sizes}
