@@ -150,7 +150,7 @@ class ServerDisks:
 
     def _write(self, known: Mapping[str, str]) -> None:
         self._file.write(known)
-        self.after_change()
+        self._blocking(self.after_change)  # it waits for the commit lock, which another greenlet may have to release
 
     def health(self, device_id: str) -> DeviceHealth:
         """See DiskDirectories."""
