@@ -1,5 +1,5 @@
-"""Checks each row of the table of profiles for small clusters in docs/reference/cluster.md, with real layouts and
-codecs."""
+"""Checks profiles for small clusters, and the table of the recommended ones in docs/reference/cluster.md, with real
+layouts and codecs."""
 
 import re
 from collections.abc import Iterator
@@ -28,7 +28,12 @@ from tests.support.storage.memory_cluster import MemoryCluster, placed
 from tests.support.waiting import until
 
 SECTION = (ROOT / "docs/reference/cluster.md").read_text().partition("### Three to five hosts")[2].partition("\n#")[0]
-ROWS = re.findall(r"^\| (\d) \| `([\d+]+)` \| ([\d.]+) \| (\d) \| (\d) \| (\d) \|$", SECTION, re.MULTILINE)
+RECOMMENDED = re.findall(r"^\| (\d) \| (\d).* \| `?([\d+]+)(?:`| copies) \| (\d+) % \|$", SECTION, re.MULTILINE)
+ROWS = [  # hosts, profile, raw bytes per byte, hosts survived, devices per host, and those to write without a host
+    *((3, "3", 3, 2, 1, 1), (3, "2+1", 1.5, 1, 1, 2), (3, "4+2", 1.5, 1, 2, 3)),
+    *((4, "3", 3, 2, 1, 1), (4, "2+2", 2, 2, 1, 1), (4, "2+1", 1.5, 1, 1, 1), (4, "3+1", 1.33, 1, 1, 2)),
+    *((5, "3", 3, 2, 1, 1), (5, "3+2", 1.67, 2, 1, 1), (5, "3+1", 1.33, 1, 1, 1), (5, "4+1", 1.25, 1, 1, 2)),
+]
 CHUNKS = range(1, 5)
 LENGTH = 120_000
 
@@ -80,34 +85,46 @@ def write(cluster: MemoryCluster) -> None:
 
 
 def test_table_covers_three_to_five_hosts():
-    assert {row[0] for row in ROWS} == {"3", "4", "5"}
-    assert len(ROWS) == SECTION.count("\n| ") - 1
+    assert {row[0] for row in RECOMMENDED} == {"3", "4", "5"}
+    assert len(RECOMMENDED) == SECTION.count("\n| ") - 1
 
 
-@pytest.mark.parametrize("row", ROWS, ids=lambda row: f"{row[1]} on {row[0]}")
-def test_profile_uses_the_documented_space_and_survives_the_documented_hosts(row):
-    hosts, redundancy, space, survived, devices, _ = row
+@pytest.mark.parametrize(("hosts", "devices", "redundancy", "percent"), RECOMMENDED)
+def test_recommended_profile_writes_without_a_host_and_survives_a_further_device(hosts, devices, redundancy, percent):
     with cluster_of(int(hosts), int(devices), redundancy) as cluster:
         write(cluster)
-        assert cluster.store.stats().bytes_live / LENGTH / len(CHUNKS) == pytest.approx(float(space), abs=0.01)
-        assert host_losses_survived(cluster.placement, cluster.profile) == int(survived)
-        assert all(is_readable(cluster, *lost) for lost in combinations(cluster.placement.nodes, int(survived)))
-        assert not all(is_readable(cluster, *lost) for lost in combinations(cluster.placement.nodes, int(survived) + 1))
+        assert 100 * LENGTH * len(CHUNKS) / cluster.store.stats().bytes_live == pytest.approx(int(percent), abs=1)
+        for number in cluster.devices:
+            cluster.stop(number)
+            assert is_readable(cluster, "n0")
+    with cluster_of(int(hosts), int(devices), redundancy) as cluster, down(cluster, "n0"):
+        write(cluster)
 
 
 @pytest.mark.parametrize("row", ROWS, ids=lambda row: f"{row[1]} on {row[0]}")
-def test_writes_with_a_host_down_need_the_documented_devices_and_survive_a_further_device(row):
+def test_profile_uses_the_expected_space_and_survives_the_expected_hosts(row):
+    hosts, redundancy, space, survived, devices, _ = row
+    with cluster_of(hosts, devices, redundancy) as cluster:
+        write(cluster)
+        assert cluster.store.stats().bytes_live / LENGTH / len(CHUNKS) == pytest.approx(space, abs=0.01)
+        assert host_losses_survived(cluster.placement, cluster.profile) == survived
+        assert all(is_readable(cluster, *lost) for lost in combinations(cluster.placement.nodes, survived))
+        assert not all(is_readable(cluster, *lost) for lost in combinations(cluster.placement.nodes, survived + 1))
+
+
+@pytest.mark.parametrize("row", ROWS, ids=lambda row: f"{row[1]} on {row[0]}")
+def test_writes_with_a_host_down_need_enough_devices_and_survive_a_further_device(row):
     hosts, redundancy, *_, devices = row
-    for host in range(int(hosts)):
-        with cluster_of(int(hosts), int(devices), redundancy) as cluster:
+    for host in range(hosts):
+        with cluster_of(hosts, devices, redundancy) as cluster:
             assert not list(_layout_shortfalls(cluster.placement, set()))
             with down(cluster, f"n{host}"):
                 write(cluster)
             for number in cluster.devices if host == 0 else ():
                 cluster.stop(number)
                 assert is_readable(cluster, f"n{host}")
-    if int(devices) > 1:
-        with cluster_of(int(hosts), int(devices) - 1, redundancy) as cluster, down(cluster, "n0"):
+    if devices > 1:
+        with cluster_of(hosts, devices - 1, redundancy) as cluster, down(cluster, "n0"):
             assert any("cannot accept writes while" in line for line in _layout_shortfalls(cluster.placement, set()))
             with pytest.raises(DataUnavailable, match="required devices"):
                 write(cluster)
