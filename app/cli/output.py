@@ -424,7 +424,7 @@ _WORK_COLUMNS = ("kind", "done", "waiting", "errors")
 
 
 def _of(row: Row, columns: Sequence[str]) -> dict[str, Any]:
-    return {name: _cell(name, row[name]) for name in columns}
+    return {name: row[name] for name in columns}
 
 
 def _transition(report: Row | None) -> str:
@@ -458,14 +458,7 @@ def _eta(seconds: int | None) -> str:
 
 def format_rows(response: Row) -> list[str]:
     """The only list of a response, as a table."""
-    found = next(iter(response.values()))
-    return format_table([{name: _cell(name, value) for name, value in one.items()} for one in found])
-
-
-def _cell(name: str, value: Any) -> Any:
-    if isinstance(value, bool):
-        return "yes" if value else "no"
-    return format_size(value) if name.startswith("bytes_") else value
+    return format_table(next(iter(response.values())))
 
 
 def format_disks(response: Row) -> list[str]:
@@ -473,7 +466,7 @@ def format_disks(response: Row) -> list[str]:
     if response.get("dry_run"):
         return format_rehearsal(response)
     columns = ("path", "state", "status", "bytes_total", "bytes_free", "filled_percent", "errors")
-    rows = [{name: _cell(name, one[name]) for name in columns} for one in response["disks"]]
+    rows = [{name: one[name] for name in columns} for one in response["disks"]]
     reasons = [one["why"] for one in response["disks"] if one["why"]]
     heads = [f"redundancy    {_redundancy(response)}", f"next failure  {_next_failure(response)}"]
     if response.get("unready"):

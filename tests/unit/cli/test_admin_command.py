@@ -339,6 +339,11 @@ def test_column_titles_omit_the_unit_of_formatted_values(row, titles):
     assert format_table([row])[0].split() == titles.split()
 
 
+def test_list_of_devices_has_the_same_titles():
+    lines = output.format_rows({"devices": [{"bytes_total": 3 << 20, "up": True}]})
+    assert [line.split() for line in lines] == [["TOTAL", "UP"], ["3.0", "MiB", "yes"]]
+
+
 def test_tables_format_sizes_and_timestamps():
     rows = [{"name": "a", "bytes_live": 3 << 20, "bytes_per_s": 2048, "last_ms": 1_000, "on": True, "all": ["x", "y"]}]
     text = format_table(rows, ("name", "bytes_live", "bytes_per_s", "last_ms", "on", "all"))[1]
