@@ -10,11 +10,11 @@ from tests.chaos.full.scenario import Case, Scenario
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(2400)]
 
-SIZES_MIB = (96, 128, 160, 192)
+# The smallest disk holds enough fragments that chance does not fill it during an outage.
 CASES = {
     "server": Case(OneServer, "2+2", (192, 224, 256, 288), 384, MIB, 1 / 2, {80: False}),
-    "copies": Case(ThreeMachines, "3 copies", SIZES_MIB, 160, 256 * KIB, 1, {80: False}),
-    "coded": Case(ThreeMachines, "4+2", SIZES_MIB, 160, MIB, 2 / 4, {30: True, 80: False}),
+    "copies": Case(ThreeMachines, "3 copies", (96, 128, 160, 192), 160, 256 * KIB, 1, {80: False}),
+    "coded": Case(ThreeMachines, "4+2", (128, 160, 192, 224), 192, 512 * KIB, 2 / 4, {30: True, 80: False}),
 }
 
 

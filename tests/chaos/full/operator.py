@@ -3,6 +3,7 @@
 import re
 import shlex
 
+from app.core.health import codes
 from app.core.health.steps import StepKind
 from app.core.health.verdict import Verdict
 from app.services.cluster.last_copies import NOT_SWEPT
@@ -28,6 +29,8 @@ class Operator:
         """Take the first step that is possible, beginning with those of the causes."""
         problems = {(one.code, one.subject) for one in Verdict.from_json(status["health"]).problems}
         conditions = [one for one in status["health"]["conditions"] if (one["code"], one["subject"]) in problems]
+        if self.may_buy and [one["code"] for one in conditions] == [codes.CHECKPOINT_FAILED.code]:  # for lack of space
+            self._run(self._installation.hosts[0], _commands({"text": conditions[0]["remedy"]})[0])
         conditions.sort(key=lambda one: one["is_consequence"])
         steps = [step | {"text": step["text"] or one["remedy"]} for one in conditions for step in one["steps"]]
         self._printed = {_name(step): self._printed.get(_name(step), 0) + 1 for step in steps}

@@ -17,7 +17,7 @@ from tests.support.waiting import wait_until
 
 _SECONDS_MAX = 300
 _PROBE_BYTES = 20 * KIB  # too large to be stored in the database
-_OUTAGE_SHARE = 0.04  # of `usable`, is written during an outage
+_OUTAGE_SHARE = 0.03  # of `usable`, is written during an outage
 _RECEIVED_MAX = 1.2
 _OVERSTATED_MAX = 1.05
 
