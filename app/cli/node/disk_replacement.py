@@ -8,18 +8,21 @@ file host registers it, and the guards of `replace-devices` then decide whether 
 import argparse
 import os
 from pathlib import Path
+from typing import Final
 
 from app.cli.node.new_disks import DRY_RUN, NewDisks, connected
 from app.cli.node.plan import MachinePlan
 from app.cli.node.service import UNIT
-from app.cli.output import print_line
+from app.cli.output import print_error, print_line
 from app.core.errors import CommandRefused
 from app.core.placement.cluster_map import IN, WAITING, Device
 from app.operations.node.data_dir import CannotStart, InvalidSetting
 from app.operations.storage import replaced_disks
 from app.operations.storage.replaced_disks import device_with_id
 from app.services.cluster.changes import DeviceSelection
-from app.services.cluster.last_copies import require_other_copies
+from app.services.cluster.last_copies import NOT_SWEPT, require_other_copies, risk_of_loss
+
+_SWEEP_POLLS_MAX: Final = 600  # of half a second
 
 
 def run(given: argparse.Namespace, plan: MachinePlan) -> int:
@@ -72,8 +75,18 @@ class DiskReplacement(NewDisks):
             )
         old = device_with_id(state, present[path])
         if old is not None and old.state != WAITING and not lost:
+            self._await_sweeps(old)
             require_other_copies(state.placement, self._nodes.health(), [old])
         self._warn([path], [old.number] if old else [])
+
+    def _await_sweeps(self, old: Device) -> None:
+        """Each change of the layout, such as a disk that was just added, has all groups compared again."""
+        for poll in range(_SWEEP_POLLS_MAX):
+            if risk_of_loss(self._cluster.state().placement, self._nodes.health(), [old]) != NOT_SWEPT:
+                return
+            if not poll:
+                print_error("waiting at most 5 minutes until it is known that the remaining devices have all data")
+            self._wait()
 
     def _put_in_service(self, path: str, present: dict[str, str], *, lost: bool) -> str:
         new = self._await_report(path, present[path])
@@ -85,6 +98,8 @@ class DiskReplacement(NewDisks):
         own = (device for device in state.placement.devices.values() if device.node_id == new.node_id)
         absent = (device for device in own if device.device_id not in present.values())
         old = next((device for device in absent if device.state in (IN, WAITING) or device.silent), None)
+        if old is not None and old.state != WAITING and not lost:
+            self._await_sweeps(old)
         try:
             self._exchange(old, new, lost=lost)
         except CommandRefused:

@@ -6,12 +6,9 @@ import shlex
 from app.core.health import codes
 from app.core.health.steps import StepKind
 from app.core.health.verdict import Verdict
-from app.services.cluster.last_copies import NOT_SWEPT
-from tests.support.waiting import wait_until
 
 _PURCHASES = (StepKind.ADD_DISK, StepKind.REPLACE_SMALL_DISK)
 _PURCHASES_MAX = 4  # steps; more would mean that they do not help
-_SWEEP_SECONDS_MAX = 300
 _POLLS_MIN = 4  # in which a step is printed before it is taken, since the status is a few seconds old
 
 
@@ -89,17 +86,10 @@ class Operator:
     def _disks(self, step):
         return [disk for disk, row in self._installation.devices().items() if row["number"] in step["devices"]]
 
-    def _is_swept(self) -> bool:
-        profiles = self._installation.status().get("profiles")
-        return bool(profiles) and not any(profile["unswept"] for profile in profiles)
-
     def _run(self, host, command, *disks) -> None:
         paths = [str(disk.path) for disk in disks]
         words = [word for one in command for word in (paths if one in ("PATH", "DIRECTORY") else [one])]
         done = self._installation.run(host, *words)
-        if NOT_SWEPT in done.stderr:  # the previous step has changed the layout, and this refusal says what to do
-            wait_until(self._is_swept, _SWEEP_SECONDS_MAX, describe=self._installation.status, interval_s=1.5)
-            done = self._installation.run(host, *words)
         assert done.returncode == 0, f"the printed command {words} failed: {done.stdout}{done.stderr}"
         self.warnings += done.stderr.splitlines()
 

@@ -64,6 +64,7 @@ class Site(ZonedState):
         self.reports: dict[str, NodeHealth] = {}
         self.tasks: dict[str, object] = {}
         self.closers: list = []
+        self.counts = RedundancyCounts()
         self.apply(PutRoster, Roster(1, (Machine("c", "10.0.0.3", "a", "key", file_host="file-c", is_new=False),)))
         for _ in range(2):  # as large as the real disk, which otherwise gets no group on a small file system
             self.register("a", 1, shutil.disk_usage(root).total)
@@ -109,7 +110,7 @@ class Site(ZonedState):
         self.reports[report.node_id] = NodeHealth(report.node_id, True, 0, report)
 
     def health(self) -> dict[str, NodeHealth]:
-        ledger = {str(number): RedundancyCounts() for number in self.placement.profiles}
+        ledger = {str(number): self.counts for number in self.placement.profiles}
         others = {}
         for number, name in enumerate(("a1", "a2"), 1):
             devices = (DeviceReport(number, "up", 1 << 40, 1 << 40, 0),)
@@ -488,6 +489,18 @@ def test_disk_that_reduces_the_usable_space_needs_force(finalized, monkeypatch, 
     assert not site.disk("b").exists()
     site.add_disks("b", force=True)
     assert site.states() == {OLD: IN, 4: IN}
+
+
+def test_replacement_waits_until_the_groups_are_compared(site, capsys):
+    site.swap()
+    site.counts = RedundancyCounts(critical=1, unswept=1)
+
+    def compare():
+        site.counts = RedundancyCounts()
+        site.step()
+
+    assert "is now device 4" in DiskReplacement(site.settings, site, site, compare).run(str(site.path), lost=False)
+    assert "waiting at most 5 minutes" in capsys.readouterr().err
 
 
 def test_dry_run_warns_of_a_directory_on_a_disk_in_use(finalized, capsys):
