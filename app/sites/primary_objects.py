@@ -15,7 +15,9 @@ from app.core.errors import Corrupt, Missing, StoreError
 from app.core.model import ChunkEntry, ContentPage, Part, RefId, Version
 from app.core.partitions import HASH_BYTES, is_digest_of
 from app.ports.metadata import MetadataStore
-from app.services.storage.reader import ByteStream, ChunkOpener, ObjectReader, StoredContent
+from app.services.storage.byte_streams import ByteStream
+from app.services.storage.chunk_opener import ChunkOpener
+from app.services.storage.reader import ObjectReader, StoredContent
 from app.sites import messages
 from app.sites.link import LinkFailed, LinkRefused, SiteLink
 

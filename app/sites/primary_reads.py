@@ -20,7 +20,8 @@ from app.ports.sites import Place
 from app.runtime.tasks import ThreadPool, take_turn
 from app.runtime.telemetry.tolerated import warn
 from app.services.lookups import read_note
-from app.services.storage.reader import ChunkOpener, ObjectReader
+from app.services.storage.chunk_opener import ChunkOpener
+from app.services.storage.reader import ObjectReader
 from app.sites import messages
 from app.sites.identities import FollowedIdentities
 from app.sites.local_site import LocalSite

@@ -14,7 +14,8 @@ from app.ports.cluster import Cluster
 from app.ports.metadata import MetadataStore
 from app.ports.storage import ChunkStore
 from app.services.snapshots.admin import Snapshots
-from app.services.storage.reader import ChunkOpener, ObjectReader
+from app.services.storage.chunk_opener import ChunkOpener
+from app.services.storage.reader import ObjectReader
 from app.sites.admin import SiteAdmin
 from app.sites.copier import KeyCopierDeps
 from app.sites.follower import Follower

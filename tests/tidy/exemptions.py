@@ -35,7 +35,7 @@ CLOCKS: dict[str, tuple[frozenset[str], str]] = {
     "app/services/context.py": (frozenset({"time.perf_counter"}), "measures stages; it dates nothing"),
     "app/services/s3/objects.py": (frozenset({"time.perf_counter"}), "measures a stage and a wait; it dates nothing"),
     "app/services/object_counts.py": (frozenset({"time.monotonic"}), "the default of what is handed in"),
-    "app/services/storage/reader.py": (frozenset({"time.monotonic"}), "measures how fast a client reads"),
+    "app/services/storage/byte_streams.py": (frozenset({"time.monotonic"}), "measures how fast a client reads"),
     "app/services/storage/writer.py": (
         frozenset({"time.monotonic"}),
         "decides when an attempt is too old to commit unpinned",

@@ -23,7 +23,7 @@ from app.core.placement.cluster_map import blob_id_time_ms
 from app.ports.storage import in_portions
 from app.runtime.processors import machine_budget
 from app.runtime.tasks import ThreadPool
-from app.services.storage.reader import ChunkOpener
+from app.services.storage.chunk_opener import ChunkOpener
 
 
 class BackupWriter:

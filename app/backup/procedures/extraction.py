@@ -24,10 +24,10 @@ from app.core.partitions import is_digest_of
 from app.core.s3.encryption import SSE_C
 from app.operations.clock import CLOCK_AND_IDS
 from app.ports.storage import ChunkStore
+from app.services.storage.body_hashing import CHUNK_ID_ALGORITHM
 from app.services.storage.content_check import WRONG_CHECKSUM, ContentCheck, may_have_wrong_checksum
 from app.services.storage.encryption import ObjectEncryption
 from app.services.storage.reader import ObjectReader, StoredContent
-from app.services.storage.writer import CHUNK_ID_ALGORITHM
 
 WRITTEN: Final = "written"
 UNCHANGED: Final = "unchanged"

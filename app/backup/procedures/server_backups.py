@@ -56,7 +56,7 @@ from app.runtime.telemetry.tolerated import warn_on_error
 from app.services.background.holds import BackupHold
 from app.services.background.pauses import read_pause
 from app.services.isolation import ISOLATED, is_isolated
-from app.services.storage.reader import ChunkOpener
+from app.services.storage.chunk_opener import ChunkOpener
 
 DRILL: Final = "drill"
 _CHUNKS_AT_ONCE: Final = 2_048  # examined without yielding: about 5 ms

@@ -9,8 +9,8 @@ from app.core.model import ChunkEntry
 from app.core.partitions import is_digest_of
 from app.ports.storage import ChunkStore
 from app.runtime.tasks import ThreadPool
-from app.services.storage.reader import ChunkOpener
-from app.services.storage.writer import CHUNK_ID_ALGORITHM
+from app.services.storage.body_hashing import CHUNK_ID_ALGORITHM
+from app.services.storage.chunk_opener import ChunkOpener
 
 
 def read_chunk(opener: ChunkOpener, entry: ChunkEntry, offload: ThreadPool) -> bytes:

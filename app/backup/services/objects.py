@@ -18,9 +18,10 @@ from app.ports.remotes import Remotes
 from app.ports.storage import ChunkStore
 from app.runtime.tasks import ThreadPool
 from app.services.context import ClockAndIds
+from app.services.storage.chunk_opener import ChunkOpener
 from app.services.storage.content_check import ContentCheck
 from app.services.storage.encryption import ObjectEncryption
-from app.services.storage.reader import ChunkOpener, ObjectReader, StoredContent
+from app.services.storage.reader import ObjectReader, StoredContent
 
 
 class LiveStores(NamedTuple):

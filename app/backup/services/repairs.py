@@ -32,9 +32,10 @@ from app.services.jobs.operations import KeyOutcome, Plan
 from app.services.jobs.records import ABSENT, ALL_BUCKETS, UNCHANGED, UNCHECKED, JobDefinition, Position
 from app.services.jobs.sources import Item, ItemPage, KeySelection, SelectedKeys, SelectedRange, ThenVerified, after_key
 from app.services.lookups import all_buckets
+from app.services.storage.body_hashing import CHUNK_ID_ALGORITHM
+from app.services.storage.chunk_opener import ChunkOpener
 from app.services.storage.content_check import ContentCheck
-from app.services.storage.reader import ChunkOpener, StoredContent
-from app.services.storage.writer import CHUNK_ID_ALGORITHM
+from app.services.storage.reader import StoredContent
 
 _ACTION: Final = "RepairFromBackup"
 _REPAIRED: Final = "repaired"

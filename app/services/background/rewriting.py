@@ -20,9 +20,9 @@ from app.runtime.tasks import ThreadPool, Throttle
 from app.services.background.rewrite_guard import RewriteGuard, WeakerChunk
 from app.services.context import ClockAndIds
 from app.services.placement.former_disk import is_on_former_disk, is_placed, layout_of, placed_store
-from app.services.storage.reader import ChunkOpener
+from app.services.storage.body_hashing import CHUNK_ID_ALGORITHM
+from app.services.storage.chunk_opener import ChunkOpener
 from app.services.storage.storage_classes import ProfileSelector
-from app.services.storage.writer import CHUNK_ID_ALGORITHM
 
 _Misplaced = Callable[[BlobId], bool]
 _Moved = Callable[[int], None] | None

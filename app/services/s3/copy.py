@@ -62,8 +62,9 @@ from app.services.s3.objects import (
     put_keys,
     removal_check,
 )
+from app.services.storage.byte_streams import ByteStream
 from app.services.storage.encryption import ObjectEncryption, OpenedEncryption, etag
-from app.services.storage.reader import ByteStream, ObjectReader
+from app.services.storage.reader import ObjectReader
 from app.services.storage.storage_classes import SINGLE_MACHINE_OPTIONS, ContentOptions
 from app.services.storage.writer import ObjectWriter, PendingContent
 

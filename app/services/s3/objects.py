@@ -70,8 +70,9 @@ from app.services.limits import NO_QUOTAS, NoQuotas, Quotas
 from app.services.s3.bulk_deletions import BULK_DELETIONS, DELETES_AT_ONCE
 from app.services.s3.commit_times import dated_at_commit
 from app.services.s3.uncopied import UncopiedVersion, UncopiedVersions
+from app.services.storage.byte_streams import ByteStream, read_in_blocks
 from app.services.storage.encryption import ObjectEncryption, OpenedEncryption, etag
-from app.services.storage.reader import ByteStream, ObjectReader, read_in_blocks
+from app.services.storage.reader import ObjectReader
 from app.services.storage.storage_classes import NO_PROFILES, SINGLE_MACHINE_OPTIONS, ContentOptions, ProfileSelector
 from app.services.storage.writer import ObjectWriter, PendingContent
 

@@ -19,8 +19,9 @@ from app.ports.metadata import MetadataStore
 from app.ports.remotes import NO_HEADERS, RemoteRefusal, RemoteStore
 from app.runtime.telemetry.tolerated import warn_on_error
 from app.services.context import RequestContext
+from app.services.storage.byte_streams import ByteStream
 from app.services.storage.encryption import ObjectEncryption
-from app.services.storage.reader import ByteStream, ObjectReader
+from app.services.storage.reader import ObjectReader
 
 _MD5: Final = re.compile(r"[0-9a-f]{32}")
 

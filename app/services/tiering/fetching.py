@@ -10,9 +10,10 @@ from app.core.errors import Corrupt, S3Error
 from app.core.model import BodyPiece, Checksum, Version
 from app.services.context import SYSTEM, RequestContext, RequestFacts
 from app.services.s3.copy import SpanBody
+from app.services.storage.byte_streams import ByteStream
 from app.services.storage.content_check import ContentCheck, may_have_wrong_checksum
 from app.services.storage.encryption import ObjectEncryption
-from app.services.storage.reader import ByteStream, ObjectReader, StoredContent
+from app.services.storage.reader import ObjectReader, StoredContent
 from app.services.storage.storage_classes import ContentOptions
 from app.services.storage.writer import ObjectWriter, PendingContent
 

@@ -28,7 +28,7 @@ from app.services.iam.iam import DryRunCluster
 from app.services.kms import KmsKeys
 from app.services.snapshots.admin import Snapshots
 from app.services.snapshots.worker import SnapshotWorker, WorkerSettings
-from app.services.storage.reader import ChunkOpener
+from app.services.storage.chunk_opener import ChunkOpener
 from app.sites.admin import SiteAdmin
 from app.sites.copier import KeyCopierDeps
 from app.sites.follower import Follower

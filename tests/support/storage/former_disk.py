@@ -13,8 +13,8 @@ from app.services.background.former_disk_move import FormerDiskEmptier
 from app.services.background.rewriting import ChunkRewriter
 from app.services.context import ObjectRef, UploadBody
 from app.services.placement.former_disk import GrownChunkStore
+from app.services.storage.body_hashing import CHUNK_ID_ALGORITHM
 from app.services.storage.storage_classes import ProfileSelector
-from app.services.storage.writer import CHUNK_ID_ALGORITHM
 from tests.support.in_process_server import OWNER, BytesBody, InProcessServer
 from tests.support.storage.memory_chunk_store import MemoryStore
 from tests.support.storage.memory_cluster import MemoryCluster

@@ -4,7 +4,7 @@ from contextlib import closing
 
 from app.services.context import ObjectRef
 from app.services.s3.objects import ReadSelection
-from app.services.storage.reader import ByteStream
+from app.services.storage.byte_streams import ByteStream
 from tests.support.in_process_server import InProcessServer
 
 

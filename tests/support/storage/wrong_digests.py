@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from unittest.mock import patch
 
-from app.services.storage.writer import ParallelHasher
+from app.services.storage.body_hashing import ParallelHasher
 
 
 @contextmanager

@@ -10,7 +10,7 @@ from app.backup.stores import transfers
 from app.core.limits import KIB, MIB
 from app.core.machine_budget import MachineBudget
 from app.services.context import ObjectRef
-from app.services.storage import reader
+from app.services.storage import chunk_pieces
 from tests.support.backup.backed_up_server import BackedUpServer
 from tests.support.job_server import SSE_KMS, WHOLE_OBJECT
 
@@ -19,7 +19,7 @@ DATA = Random(1).randbytes(9 * MIB + 7)
 
 @pytest.fixture
 def server(tmp_path, monkeypatch):
-    for module in (reader, copying, transfers):
+    for module in (chunk_pieces, copying, transfers):
         monkeypatch.setattr(module, "machine_budget", lambda: MachineBudget(4, 256 * MIB))
     monkeypatch.setattr(transfers, "usable_memory", lambda: 256 * MIB)
     with closing(BackedUpServer(tmp_path)) as made:

@@ -22,7 +22,7 @@ from app.services.context import ClockAndIds, ObjectRef, UploadBody
 from app.services.s3.buckets import NewBucket
 from app.services.s3.multipart import UploadTarget
 from app.services.s3.objects import ReadSelection
-from app.services.storage.reader import ByteStream
+from app.services.storage.byte_streams import ByteStream
 from tests.support.in_process_server import MIB, QUARANTINE_S, BytesBody, InProcessServer, noise
 from tests.support.storage.memory_chunk_store import MemoryStore
 from tests.support.waiting import until

@@ -22,7 +22,7 @@ from app.runtime.tasks import ThreadPool
 from app.services.context import ObjectRef, UploadBody
 from app.services.placement.compressed_disk import CompressedDisk
 from app.services.s3.objects import ReadSelection
-from app.services.storage import reader
+from app.services.storage import byte_streams, chunk_pieces, reader
 from app.services.storage.storage_classes import ProfileSelector
 from tests.support.in_process_server import OWNER, BytesBody, InProcessServer
 from tests.support.remotes.memory_remote import MemoryRemote
@@ -51,14 +51,15 @@ class Clock:
 def clock(monkeypatch):
     """Only the clients of a test take time."""
     clock = Clock()
-    monkeypatch.setattr(reader, "monotonic", lambda: clock.now_s)
+    monkeypatch.setattr(byte_streams, "monotonic", lambda: clock.now_s)
     return clock
 
 
 @pytest.fixture
 def budget(monkeypatch, clock):
     budget = DownloadBudget(SHARED_BYTES, 100 * PLACE_BYTES)
-    monkeypatch.setattr(reader, "DOWNLOADS", budget)
+    for module in (reader, byte_streams):
+        monkeypatch.setattr(module, "DOWNLOADS", budget)
     monkeypatch.setattr(READ_MEMORY, "budget", MemoryBudget(0, 0))
     yield budget
     assert (budget.places.used, budget.slow.held, budget.fast.held, budget.slow.count, budget.fast.count) == (0,) * 5
@@ -138,7 +139,7 @@ def test_slow_downloads_hold_little_and_a_fast_one_gets_large_pieces(tmp_path, b
 def test_slow_download_of_a_small_machine_holds_16_kib_until_it_is_fast(
     tmp_path, budget, clock, monkeypatch, is_encrypted
 ):
-    monkeypatch.setattr(reader, "machine_budget", lambda: MachineBudget(1, 256 * MIB))
+    monkeypatch.setattr(chunk_pieces, "machine_budget", lambda: MachineBudget(1, 256 * MIB))
     budget.limit(0, PLACE_BYTES)
     with ExitStack() as stack:
         zapfs = server_with_object(stack, tmp_path, "coded", is_encrypted=is_encrypted)
@@ -155,7 +156,7 @@ def test_downloads_from_a_minio_volume_share_the_budget(budget, clock):
         for offset in range(start, start + length, MIB):
             yield DATA[offset : min(offset + MIB, start + length)]
 
-    check_budget(lambda *span: reader.read_in_blocks(read, *span), clock)
+    check_budget(lambda *span: byte_streams.read_in_blocks(read, *span), clock)
 
 
 def test_download_without_a_place_waits_and_is_then_refused_but_small_ranges_are_served(tmp_path, budget):

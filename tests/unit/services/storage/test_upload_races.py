@@ -17,7 +17,7 @@ from app.core.s3.headers import NO_WRITE_OPTIONS
 from app.runtime.buffers import BufferPool
 from app.services.context import ObjectRef, UploadBody
 from app.services.s3.buckets import NewBucket
-from app.services.storage.writer import EncryptingBodyReader
+from app.services.storage.body_readers import EncryptingBodyReader
 from tests.support.in_process_server import InProcessServer, noise
 from tests.support.storage.upload_races import LateThreads, PausingBody, demand_memory, let_others_run, until_awaited
 from tests.support.waiting import until
