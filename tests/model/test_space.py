@@ -131,3 +131,16 @@ def test_no_failure_is_said_to_be_survived_while_objects_may_be_only_on_absent_m
     world.settle()
     assert codes.OBJECTS_UNCONFIRMED.code in world.status.verdict().codes
     space_count.check_what_may_fail(world)
+
+
+def test_repair_whose_attempts_fail_for_space_does_not_seem_to_proceed():
+    world = filled(50)
+    healing = world.members["node-1"].healing
+    healing.work()
+    healing._repair_throttle.spend(100 * FRAGMENT_BYTES)
+    world.tick(1)
+    assert healing.work()[0].bytes_per_s > 0
+    healing._repair.errors += 1
+    assert [healing.work()[0].bytes_per_s for _ in range(2)] == [0, 0]
+    healing._repair.done += 1
+    assert healing.work()[0].bytes_per_s > 0
