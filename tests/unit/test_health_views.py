@@ -13,7 +13,7 @@ from app.api.minio.app import MinioApplication
 from app.api.wsgi import Request
 from app.cli.output import format_disks, format_status
 from app.core.health.census_report import CensusReport
-from app.core.health.codes import DATA_DIR_SHARES_DISK, KINDS
+from app.core.health.codes import DATA_DIR_SHARES_DISK, KINDS, MORE_SPACE_POSSIBLE
 from app.core.health.conditions import INFO, READINESS, READS, WRITES, Condition
 from app.core.health.verdict import judge
 from app.core.placement.cluster_map import NodeReport
@@ -78,7 +78,8 @@ def test_condition_reaches_every_view(code, cluster, alerts):
         assert [each["code"] for each in summary["health"]["conditions"]] == [code]
         output = "\n".join(render(summary))
         assert re.search(rf"^health +{state} \({code}\)$", output, re.MULTILINE)
-        assert (MESSAGE in output and kind.remedy in output) == (is_problem or kind is DATA_DIR_SHARES_DISK)
+        is_advice = kind in (DATA_DIR_SHARES_DISK, MORE_SPACE_POSSIBLE)
+        assert (MESSAGE in output and kind.remedy in output) == (is_problem or is_advice)
 
     client = cluster.flask.test_client()
     client.set_cookie("zapfs-console", "signed in")
