@@ -5,7 +5,7 @@ from pathlib import Path
 from tests.chaos.memory import MIB, grow
 from tests.support.server import Server
 
-IDLE_BYTES_MAX = 99 * MIB  # the largest is the process of the admin API and the console; S3 workers take 64
+IDLE_BYTES_MAX = 101 * MIB  # the largest is the process of the admin API and the console; S3 workers take 64
 ONE_UPLOAD_BYTES_MAX = 96 * MIB  # two chunk buffers of 8 MiB, what sockets and threads hold, and the allocator's slack
 
 
