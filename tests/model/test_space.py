@@ -144,3 +144,7 @@ def test_repair_whose_attempts_fail_for_space_does_not_seem_to_proceed():
     assert [healing.work()[0].bytes_per_s for _ in range(2)] == [0, 0]
     healing._repair.done += 1
     assert healing.work()[0].bytes_per_s > 0
+
+
+def test_chunk_that_only_handoffs_have_stays_counted_while_a_home_is_down():
+    space.run(448)  # deletions give the other homes room again

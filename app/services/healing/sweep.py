@@ -10,6 +10,7 @@ from collections import Counter, OrderedDict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property, partial
+from itertools import chain
 from typing import Final, NamedTuple
 
 from app.core import limits
@@ -96,7 +97,8 @@ def group_signature(view: ClusterView, key: GroupKey) -> GroupSignature:
 class GroupCounts:
     """The number of blobs of a group, by (profile number, redundancy level). `unreadable` and `margins`: by profile
     number, as in RedundancyCounts. `holders`: the devices on which those margins rely, including handoffs. `absent`:
-    former holders that were down. `exposures`: by profile number, also of blobs that are too young to count."""
+    former holders that were down. `exposures`: by profile number, also of blobs that are too young to count.
+    `has_homeless`: a blob was found on none of its homes."""
 
     blobs: dict[tuple[int, str], int] = field(default_factory=dict)
     unreadable: Counter[int] = field(default_factory=Counter)
@@ -104,6 +106,7 @@ class GroupCounts:
     holders: set[int] = field(default_factory=set)
     absent: set[int] = field(default_factory=set)
     exposures: dict[int, Exposure | None] = field(default_factory=dict)
+    has_homeless: bool = False
 
     def add_exposure(self, profile: int, exposure: Exposure) -> None:
         self.exposures[profile] = combined((exposure, self.exposures.get(profile)))
@@ -176,8 +179,7 @@ class GroupState:
     def is_handed_off(self, view: ClusterView, key: GroupKey) -> bool:
         """As ClusterView.is_handed_off. A blob that only handoffs have also stays there for a while after its homes
         have room again."""
-        homes = set(view.all_homes(key))
-        return view.is_handed_off(key) or (homes <= view.up and not self.counts.holders <= homes)
+        return view.is_handed_off(key) or self.counts.has_homeless
 
     def has_digests(self, view: ClusterView, key: GroupKey, at_ms: int) -> bool:
         """Whether `prefetched` is recent, and of the present devices."""
@@ -789,6 +791,7 @@ class GroupSweeper:
                 if level != LOST:
                     found.counts.add_exposure(profile.number, exposure)
                 found.counts.holders.update(*blob.where.values())
+                found.counts.has_homeless |= set(walk.view.all_homes(walk.key)).isdisjoint(chain(*blob.where.values()))
                 if not walk.has_devices_down():  # otherwise its old places stay
                     found.has_young |= any(len(each) > 1 for each in blob.where.values())  # it may be moving right now
             if level == CRITICAL and blob.distinct_fragments < profile.needed and not blob.moved:
