@@ -74,19 +74,21 @@ class DiskReplacement(NewDisks):
                 f"names the disk. If it does not, run `systemctl restart {UNIT}`"
             )
         old = device_with_id(state, present[path])
-        if old is not None and old.state != WAITING and not lost:
-            self._await_sweeps(old)
-            require_other_copies(state.placement, self._nodes.health(), [old])
+        self._require_other_copies(old, lost=lost)
         self._warn([path], [old.number] if old else [])
 
-    def _await_sweeps(self, old: Device) -> None:
-        """Each change of the layout, such as a disk that was just added, has all groups compared again."""
+    def _require_other_copies(self, old: Device | None, *, lost: bool) -> None:
+        """Raises CommandRefused. It waits, because each change of the layout, such as a disk that was just added, has
+        all groups compared again."""
+        if old is None or old.state == WAITING or lost:
+            return
         for poll in range(_SWEEP_POLLS_MAX):
             if risk_of_loss(self._cluster.state().placement, self._nodes.health(), [old]) != NOT_SWEPT:
-                return
+                break
             if not poll:
                 print_error("waiting at most 5 minutes until it is known that the remaining devices have all data")
             self._wait()
+        require_other_copies(self._cluster.state().placement, self._nodes.health(), [old])
 
     def _put_in_service(self, path: str, present: dict[str, str], *, lost: bool) -> str:
         new = self._await_report(path, present[path])
@@ -98,9 +100,8 @@ class DiskReplacement(NewDisks):
         own = (device for device in state.placement.devices.values() if device.node_id == new.node_id)
         absent = (device for device in own if device.device_id not in present.values())
         old = next((device for device in absent if device.state in (IN, WAITING) or device.silent), None)
-        if old is not None and old.state != WAITING and not lost:
-            self._await_sweeps(old)
         try:
+            self._require_other_copies(old, lost=lost)
             self._exchange(old, new, lost=lost)
         except CommandRefused:
             if self._cluster.state().placement.devices[new.number].state != IN:  # else the file host came first
