@@ -133,18 +133,16 @@ def test_no_failure_is_said_to_be_survived_while_objects_may_be_only_on_absent_m
     space_count.check_what_may_fail(world)
 
 
-def test_repair_whose_attempts_fail_for_space_does_not_seem_to_proceed():
+@pytest.mark.parametrize("kind", [0, 1], ids=["repair", "rebalance"])
+def test_work_whose_attempts_fail_for_space_does_not_seem_to_proceed(kind):
     world = filled(50)
     healing = world.members["node-1"].healing
+    counters = (healing._repair, healing._rebalancer.counters)[kind]
     healing.work()
-    healing._repair_throttle.spend(100 * FRAGMENT_BYTES)
+    (healing._repair_throttle, healing._rebalance_throttle)[kind].spend(100 * FRAGMENT_BYTES)
     world.tick(1)
-    assert healing.work()[0].bytes_per_s > 0
-    healing._repair.errors += 1
-    assert [healing.work()[0].bytes_per_s for _ in range(2)] == [0, 0]
-    healing._repair.done += 1
-    assert healing.work()[0].bytes_per_s > 0
-
-
-def test_chunk_that_only_handoffs_have_stays_counted_while_a_home_is_down():
-    space.run(448)  # deletions give the other homes room again
+    assert healing.work()[kind].bytes_per_s > 0
+    counters.errors += 1
+    assert [healing.work()[kind].bytes_per_s for _ in range(2)] == [0, 0]
+    counters.done += 1
+    assert healing.work()[kind].bytes_per_s > 0

@@ -50,7 +50,7 @@ class HealingScheduler:
         self._repair_throttle = self._make_throttle(clocks, REPAIR)
         self._rebalance_throttle = self._make_throttle(clocks, REBALANCE)
         self._retry_ms = 0
-        self._reported = 0, 0, False  # repairs done, errors, and whether only errors have happened lately
+        self._reported: dict[str, tuple[int, int, bool]] = {}  # by kind: done, errors, and whether all attempts fail
         writer = ReservingWriter(cluster, data.device, clocks.monotonic)
         repairer = self._repairer = FragmentRepairer(
             data, writer, self._repair_throttle, self._errors, self._repair, clocks
@@ -192,21 +192,25 @@ class HealingScheduler:
                 "repair",
                 self._repair.done,
                 self._sweeps.ledger.not_full,
-                self._repair_rate(),
+                self._rate(REPAIR, self._repair, self._repair_throttle),
                 self._repair.errors,
             ),
             HealingProgress(
-                REBALANCE, rebalance.done, rebalance.waiting, self._rebalance_throttle.rate, rebalance.errors
+                REBALANCE,
+                rebalance.done,
+                rebalance.waiting,
+                self._rate(REBALANCE, rebalance, self._rebalance_throttle),
+                rebalance.errors,
             ),
             HealingProgress(SCRUB, scrub.done, self._scrubber.waiting(), self._scrubber.throttle.rate, scrub.errors),
         )
 
-    def _repair_rate(self) -> int:
-        """0 while attempts only fail. Their bytes would make a repair that lacks space seem to proceed."""
-        done, errors, only_fails = self._reported
-        only_fails = self._repair.done == done and (only_fails or self._repair.errors > errors)
-        self._reported = self._repair.done, self._repair.errors, only_fails
-        return 0 if only_fails else self._repair_throttle.rate
+    def _rate(self, kind: str, counters: HealingCounters, throttle: Throttle) -> int:
+        """0 while attempts only fail. Their bytes would make work that lacks space seem to proceed."""
+        done, errors, only_fails = self._reported.get(kind, (0, 0, False))
+        only_fails = counters.done == done and (only_fails or counters.errors > errors)
+        self._reported[kind] = counters.done, counters.errors, only_fails
+        return 0 if only_fails else throttle.rate
 
     def conditions(self, node: str) -> list[Condition]:
         """Those of the scrub, and drains that damage holds up. `node`: "" on a single server."""
