@@ -2,7 +2,7 @@
 
 import os
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -95,3 +95,10 @@ def sharing_warnings(backings: Mapping[Path, Backing], node: str = "") -> Iterat
         if len(paths := sorted(str(path) for path in domains if domains[path] == name)) > 1:
             devices = f"{len(paths)} devices{node and ' of ' + node}"
             yield f"{devices} share the disk or pool {name}, and would be lost together: {', '.join(paths)}"
+
+
+def added_sharing(present: Sequence[Path], new: Sequence[Path]) -> list[str]:
+    """The `sharing_warnings` that the `new` directories add. Raises OSError."""
+    backings = {path: backing_of(path) for path in (*present, *new)}
+    known = set(sharing_warnings({path: backings[path] for path in present}))
+    return [f"{line}. Use one directory on each disk" for line in sharing_warnings(backings) if line not in known]

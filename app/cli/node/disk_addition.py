@@ -23,7 +23,7 @@ from app.operations.storage import disk_paths, replaced_disks
 from app.operations.storage.replaced_disks import device_with_id
 from app.runtime import physical_disks
 from app.services.cluster.changes import DeviceSelection
-from app.services.cluster.space_warnings import SUBJECT, SpaceWarning
+from app.services.cluster.space_warnings import SpaceWarning
 
 
 def run(given: argparse.Namespace, plan: MachinePlan) -> int:
@@ -52,7 +52,8 @@ class DiskAddition(NewDisks):
             warning = SpaceWarning()
             if new:
                 self._check(new, present, listed)
-                self._warn_of_sharing(new, present)
+                for line in physical_disks.added_sharing(self._others(present), list(map(Path, new))):
+                    print_error(f"warning: {line}")
                 warning = self._warn(new)
                 if warning.is_reduction and not force:
                     raise CannotStart("nothing was changed. Add larger or more disks, or use --force to add these")
@@ -100,11 +101,6 @@ class DiskAddition(NewDisks):
                 "command; no restart is needed"
             )
 
-    def _warn_of_sharing(self, paths: Sequence[str], present: Mapping[str, str]) -> None:
-        backings = {path: physical_disks.backing_of(path) for path in (*self._others(present), *map(Path, paths))}
-        for line in physical_disks.sharing_warnings(backings):
-            print_error(f"warning: {line}. Use one directory on each disk")
-
     def _put_in_service(self, disks: Mapping[str, str], shown: SpaceWarning) -> list[str]:
         devices = {path: self._await_report(path, device_id) for path, device_id in disks.items()}
         waiting = tuple(device.number for device in devices.values() if device.state == WAITING)
@@ -116,6 +112,6 @@ class DiskAddition(NewDisks):
         ]
         if waiting and self._is_joining_or_leaving():
             return [*lines, "The new devices wait, because this machine is joining or leaving."]
-        effects = self._changes.add(DeviceSelection(waiting))["effects"] if waiting else []
-        notes = (f"note: {line}" for line in effects if not (shown.text and str(line).startswith(SUBJECT)))
+        effects = self._changes.add(DeviceSelection(waiting), was_warned=bool(shown.text))["effects"] if waiting else []
+        notes = (f"note: {line}" for line in effects)
         return [*lines, *notes, "`zapfs admin cluster status` shows the progress of the rebalancing."]

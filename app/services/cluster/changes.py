@@ -94,16 +94,18 @@ class ClusterChanges:
         self._heartbeats = heartbeats
         self._wide = wide
 
-    def add(self, chosen: DeviceSelection) -> DeviceChanges:
+    def add(self, chosen: DeviceSelection, *, was_warned: bool = False) -> DeviceChanges:
         """Put devices in: from the next epoch on they store their share. Also for devices that are draining or out, and
-        for disks that were moved to a chosen node from another one."""
+        for disks that were moved to a chosen node from another one. `was_warned`: omit the warning about the usable
+        space, which the operator has seen."""
         before = self._placement()
         moved = {} if chosen.waiting else self._moved_devices(chosen)
         adopted = [number for numbers in moved.values() for number in numbers]
         devices = self._devices(chosen, WAITING, DRAINING, OUT, may_be_none=bool(moved))
         for node_id, numbers in moved.items():
             self._commands.submit(partial(MoveDevices, numbers=tuple(numbers), node_id=node_id))
-        return self._finish(before, {"added": sorted({*adopted, *self._set_device_state(devices, IN)})})
+        added = sorted({*adopted, *self._set_device_state(devices, IN)})
+        return self._finish(before, {"added": added}, was_warned=was_warned)
 
     def _moved_devices(self, chosen: DeviceSelection) -> dict[str, list[int]]:
         """The chosen devices that are attached to another host than their own, by that host."""
@@ -288,7 +290,7 @@ class ClusterChanges:
     def _placement(self) -> Placement:
         return self._commands.cluster.state().placement
 
-    def _finish(self, before: Placement, numbers: dict[str, list[int]]) -> DeviceChanges:
+    def _finish(self, before: Placement, numbers: dict[str, list[int]], *, was_warned: bool = False) -> DeviceChanges:
         """End a change of devices. In a cluster, the command itself has adapted the default profile."""
         disks = devices_in(self._placement())
         if not self._wide and (profile := profile_after_change(before, disks, self._compression)):
@@ -297,7 +299,8 @@ class ClusterChanges:
         fill = Capacity(before, health).overflow(after)
         overflow = [overflow_text(after, fill, {})] if fill else []
         effects = [*change_effects(before, after), *_weakened_profiles(before, after), *overflow]
-        return {**numbers, "effects": list(filter(None, [space_warning(before, after, health, {}).text, *effects]))}
+        warning = "" if was_warned else space_warning(before, after, health, {}).text
+        return {**numbers, "effects": list(filter(None, [warning, *effects]))}
 
     def _require_space(self, change: Command, converted: str = "") -> None:
         require_space(self._commands.cluster.state(), self._heartbeats.health(), change, {}, converted)

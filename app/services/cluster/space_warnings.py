@@ -17,7 +17,6 @@ from app.core.sizes import rounded_size
 from app.services.cluster.last_copies import Health
 from app.services.cluster.moves import DiskPaths, device_name, settled
 
-SUBJECT: Final = "this change"  # begins each warning
 _GAIN_MIN: Final = 0.1  # of what the added bytes could hold; less counts as none
 _NAMES_MAX: Final = 3
 
@@ -48,7 +47,7 @@ def space_warning(before: Placement, after: Placement, health: Health, paths: Di
     figures = f"{rounded_size(now.usable_bytes)} now, {rounded_size(then.usable_bytes)} afterwards"
     stored = f", with {profile.text} instead of {former.text}" if profile.text != former.text else ""
     limit = f"The limit is the size of {_names(after, then.devices, paths)}"
-    return SpaceWarning(f"{SUBJECT} {effect}: {figures}{stored}. {limit}", is_reduction)
+    return SpaceWarning(f"this change {effect}: {figures}{stored}. {limit}", is_reduction)
 
 
 def warning_for_disks(

@@ -36,7 +36,7 @@ from app.operations.storage.known_devices import KnownDevices
 from app.runtime import mounts
 from app.services.cluster.admin import ClusterStatus
 from app.services.cluster.changes import ClusterChanges
-from app.services.cluster.space_warnings import SUBJECT, SpaceWarning
+from app.services.cluster.space_warnings import SpaceWarning
 from roles.file_agent import FileHost
 from tests.support.cluster.zones import ZonedState
 from tests.support.descriptors import open_descriptors
@@ -509,7 +509,7 @@ def test_dry_run_warns_of_a_directory_on_a_disk_in_use(finalized, capsys):
 
 
 def test_warning_about_the_space_is_printed_once(finalized, monkeypatch, capsys):
-    warning = SpaceWarning(f"{SUBJECT} adds no usable space")
+    warning = SpaceWarning("this change adds no usable space")
     for module in ("space_warnings", "changes"):
         monkeypatch.setattr(f"app.services.cluster.{module}.space_warning", lambda *_: warning)
     lines = finalized.add_disks("b")

@@ -9,7 +9,7 @@ import pytest
 from app.core.errors import Conflict
 from app.operations.storage.disk_paths import candidates, check_new_disks
 from app.runtime.mounts import mounted_disks
-from app.runtime.physical_disks import backing_of, sharing_warnings
+from app.runtime.physical_disks import added_sharing, backing_of, sharing_warnings
 
 TABLE = """\
 # comment /disks/c
@@ -69,6 +69,13 @@ def test_directories_that_are_lost_together_are_named(tmp_path):
     one, other = directories(tmp_path, "a", "b")
     (line,) = sharing_warnings({path: backing_of(path) for path in (one, other, Path("/proc"))})
     assert line.endswith(f"would be lost together: {one}, {other}")
+
+
+def test_new_directory_is_named_only_if_it_shares_a_disk_itself(tmp_path):
+    present = directories(tmp_path, "a", "b")
+    assert added_sharing(present, [Path("/proc")]) == []
+    (line,) = added_sharing(present, [tmp_path / "not yet created"])
+    assert line.startswith("3 devices share the disk or pool")
 
 
 def test_mounted_disks_without_one_of_the_servers_are_offered(tmp_path: Path) -> None:
