@@ -538,6 +538,10 @@ class DiskDirectories(Protocol):
     def check_new(self, paths: Sequence[str]) -> None:
         """Raises Conflict for a path that cannot become a disk beside the known ones. Changes nothing."""
 
+    def sharing_warnings(self, paths: Sequence[str]) -> list[str]:
+        """A line for each physical disk that these new paths share with each other, or with a working disk."""
+        ...
+
     def identify(self, path: str) -> str:
         """The id of the device that is at a path now; "" when there is none or it cannot be read."""
         ...

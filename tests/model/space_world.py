@@ -323,6 +323,9 @@ class Directories:
     def check_new(self, paths):
         """Every path is a disk of its own."""
 
+    def sharing_warnings(self, paths):
+        return []
+
     def identify(self, path):
         device_id = self._mounted[path].device_id
         return device_id if device_id in self._known.values() and self.health(device_id).status == DEVICE_UP else ""

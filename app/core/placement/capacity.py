@@ -6,6 +6,7 @@ The fullest device bounds the capacity, however much space the others have.
 
 from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence, Set
+from functools import partial
 from typing import Final, NamedTuple
 
 from app.core.limits import CHUNK_BYTES_MAX
@@ -106,14 +107,11 @@ class Capacity:
         bounds = {n: max(FILL_MAX, ROUNDING * (before[n].ratio if n in before else worst)) for n in after}
         return fullest({number: one for number, one in after.items() if one.ratio > bounds[number]})
 
-    def usable_bytes(self, target: Placement, fills: Mapping[int, Fill], storage_class: str = STANDARD) -> int:
+    def _usable_bytes(self, target: Placement, profile: Profile, fills: Mapping[int, Fill], failed: Set[int]) -> int:
         """The object data that can be added to `fills` before the first device is full. The working devices also
-        receive the share of those that are down."""
-        profile = target.profile_for(storage_class)
-        if profile is None:
-            return 0
+        receive the share of the `failed` ones."""
         inside = {number for number, device in target.devices.items() if device.state == IN}
-        down = inside & self._down
+        down = inside & failed
         if len(inside - down) < (profile.quorum if len(target.nodes) > 1 else profile.needed):  # a server lowers it
             return 0
         shares = _loads(target, target.current.maps, {profile.number: 1.0})
@@ -144,11 +142,14 @@ class Capacity:
         return {number: one._replace(used=one.used + excess.get(number, 0)) for number, one in fills.items()}
 
     def prediction(self, target: Placement, storage_class: str = STANDARD, converted: str = "") -> dict[str, int]:
-        """The usable space, and the free part of it, once all data has moved to the homes of `target`."""
-        return {
-            "bytes_usable": self.usable_bytes(target, {}, storage_class),
-            "bytes_usable_free": self.usable_bytes(target, self.expected(target, converted), storage_class),
-        }
+        """The usable space, and the free part of it, once all data has moved to the homes of `target`. Devices that
+        are down reduce both by the same amount, because the stored data stays where it is."""
+        profile = target.profile_for(storage_class)
+        if profile is None:
+            return {"bytes_usable": 0, "bytes_usable_free": 0}
+        usable, fills = partial(self._usable_bytes, target, profile), self.expected(target, converted)
+        stored, free = usable({}, set()) - usable(fills, set()), usable(fills, self._down)
+        return {"bytes_usable": stored + free, "bytes_usable_free": free}
 
     def summary(self, storage_class: str = STANDARD) -> dict[str, int | None]:
         """Fields of the status. During a transition, the free space is that which is free both now and after it."""

@@ -25,6 +25,7 @@ from app.operations.options import StorageOptions
 from app.operations.storage import disk_paths, local_devices, stores
 from app.operations.storage.known_devices import REMOVED, KnownDevices, follow_moved, relocated
 from app.ports.storage import DEVICE_DOWN, DEVICE_UP, DeviceHealth, DeviceStore, PreparedDisk
+from app.runtime import physical_disks
 from app.runtime.mounts import nearest_existing
 from app.runtime.side_thread import call_within, require_writable
 from app.runtime.tasks import ThreadPool
@@ -71,6 +72,13 @@ class ServerDisks:
         """See DiskDirectories."""
         known = [Path(path) for path in self.known() if path not in paths]
         self._blocking(disk_paths.check_new_disks, [Path(path) for path in paths], known)
+
+    def sharing_warnings(self, paths: Sequence[str]) -> list[str]:
+        """See DiskDirectories."""
+        if self._settings.dev or not paths:
+            return []
+        working = [Path(path) for path, one in self.known().items() if self.health(one).status == DEVICE_UP]
+        return self._blocking(physical_disks.added_sharing, working, list(map(Path, paths)))
 
     def identify(self, path: str) -> str:
         """See DiskDirectories."""

@@ -102,6 +102,17 @@ def blocked_moves(
         yield codes.MOVE_BLOCKED(message, subject=subject_of(device, paths))
 
 
+def unreachable_text(
+    placement: Placement, health: Health, reports: Mapping[int, DeviceReport], paths: DiskPaths
+) -> str:
+    """For a change that has not been made yet; "" if no device that is down would hold up its move."""
+    down = blocking_devices(placement, health, reports).unreachable
+    if not down:
+        return ""
+    names = device_name(placement.devices[down[0]], paths) + f" and {len(down) - 1} more" * (len(down) > 1)
+    return f"the move of data cannot finish without {names}, which must first return, or be replaced or removed"
+
+
 def _need_of_space(placement: Placement, health: Health) -> tuple[set[int], set[int]]:
     """The devices on which the move needs space and cannot free enough itself, and those that receive data."""
     capacity = Capacity(placement, health)

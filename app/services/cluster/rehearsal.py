@@ -26,7 +26,7 @@ from app.core.placement.shared_disks import physical_losses_survived
 from app.core.placement.zones import zone_losses_survived
 from app.ports.cluster import Cluster, HeartbeatClient
 from app.ports.storage import DeviceHealth, DiskDirectories, PreparedDisk
-from app.services.cluster.admin import n_hosts
+from app.services.cluster.admin import n_hosts, reports_by_device
 from app.services.cluster.changes import ClusterChanges, change_effects
 from app.services.cluster.disks import DiskChanges, ReadCopies
 from app.services.cluster.last_copies import harm_of_loss, is_given_up, risk_of_loss, working_devices
@@ -35,6 +35,7 @@ from app.services.cluster.moves import (
     device_name,
     overflow_text,
     settled,
+    unreachable_text,
 )
 from app.services.cluster.profile_shortfalls import quorum_shortfall
 from app.services.cluster.space_warnings import space_warning
@@ -98,7 +99,9 @@ class Rehearsal:
         commands, health = self._commands.with_cluster(copy), self._heartbeats.health
         unchanged = _UnchangedDisks(disks)
         change(DiskChanges(commands, unchanged, copies=copies, compression=self._compression, health=health))
-        return self._compare(copy, unchanged.known())
+        result = self._compare(copy, unchanged.known())
+        shared = disks.sharing_warnings([path for path in unchanged.known() if path not in disks.known()])
+        return result | {name: [*shared, *result[name]] for name in ("warnings", "effects")}
 
     def _changes_of(self, copy: "_Copy") -> ClusterChanges:
         commands = self._commands.with_cluster(copy)
@@ -119,7 +122,7 @@ class Rehearsal:
         if converted:
             used = sum(one.used for one in fills.values())
             space |= {"bytes_to_move": used, "filled_percent_after": used * 100 // max(1, space["bytes_total_after"])}
-        warnings = list(filter(None, [space_warning(before, after, self._heartbeats.health(), paths).text]))
+        warnings = self._warnings(copy.state().placement, after, paths)
         effects = [*warnings, *change_effects(before, after)]
         if fill := capacity.overflow(after, converted):
             effects.append(overflow_text(after, fill, paths))
@@ -146,6 +149,12 @@ class Rehearsal:
             ),
             "space": space,
         }
+
+    def _warnings(self, changed: Placement, after: Placement, paths: DiskPaths) -> list[str]:
+        """The placement `changed` becomes `after` once its data has moved."""
+        before, health = self._commands.cluster.state().placement, self._heartbeats.health()
+        blocked = unreachable_text(changed, health, reports_by_device(before, health), paths)
+        return list(filter(None, [space_warning(before, after, health, paths).text, blocked]))
 
     def _by_physical_disks(self, rows: list[JsonObject], before: Placement, after: Placement) -> list[JsonObject]:
         """A device that no node has reported yet counts as a disk of its own."""
@@ -185,6 +194,9 @@ class _UnchangedDisks:
 
     def check_new(self, paths: Sequence[str]) -> None:
         self._disks.check_new(paths)
+
+    def sharing_warnings(self, paths: Sequence[str]) -> list[str]:
+        return self._disks.sharing_warnings(paths)
 
     def identify(self, path: str) -> str:
         return self._disks.identify(path)

@@ -61,6 +61,9 @@ class Bay:
         if self.unmounted.intersection(paths):
             raise Conflict("mount it first")
 
+    def sharing_warnings(self, paths: Sequence[str]) -> list[str]:
+        return [f"{path} shares a disk" for path in paths if os.path.dirname(path) in self.at]
+
     def identify(self, path: str) -> str:
         return self.mounted.get(path, "")
 
@@ -498,6 +501,14 @@ def test_dry_run_reports_effect_of_disk_change_and_changes_nothing(machine_with)
     with pytest.raises(CommandRefused, match="is already a disk of this server"):
         rehearse(lambda disks: disks.add(["/disks/a"]))
     assert (machine.writer.state(), machine.bay.at) == (state, known)
+
+
+def test_dry_run_warns_of_a_directory_on_a_disk_in_use(machine_with):
+    machine = machine_with(4)
+    health = {"server": NodeHealth("server", True, 1, machine.report())}
+    rehearsal = Rehearsal(machine.commands, SimpleNamespace(health=lambda: health), wide=False)
+    result = rehearsal.disks(machine.bay, lambda disks: disks.add(["/disks/a/second"]))
+    assert result["warnings"] == result["effects"][:1] == ["/disks/a/second shares a disk"]
 
 
 @pytest.mark.parametrize(("disks", "size", "effect"), [(1, 0.1, "reduces the"), (1, 1, "adds no"), (4, 1, "")])

@@ -106,6 +106,24 @@ def test_free_space_is_not_overstated_while_disks_are_down(profile, down):
     assert 0.5 <= promised / disks.upload() <= 1.05
 
 
+@pytest.mark.parametrize("down", [(1,), (1, 2, 3), range(1, 9)], ids=str)
+def test_used_part_of_the_usable_space_stays_the_same_while_disks_are_down(down):
+    disks = Disks(FOUR_AND_TWO)
+    stored = disks.upload(1200)
+    disks.down = set(down)
+    space = Capacity(disks.placement, disks.health()).summary()
+    assert space["bytes_usable"] - space["bytes_usable_free"] == pytest.approx(stored, rel=0.15)
+
+
+def test_dry_run_names_the_failed_disks_that_would_hold_up_its_move():
+    disks = Disks(COPIES)
+    disks.down = {1, 6}
+    for host in ("a1", "a2", "a3"):
+        disks.new_disk(host, GIB)
+    (warning,) = disks.preview_addition()["warnings"]
+    assert warning.startswith("the move of data cannot finish without device 1 of a1 and 1 more, which must first")
+
+
 def test_small_new_host_is_announced_with_both_figures():
     disks = Disks(TWO_AND_TWO)
     disks.register("a", 1, GIB)
