@@ -68,8 +68,8 @@ class Capacity:
             each.number: each for node in nodes for each in node.devices if each.bytes_total or each.status == "up"
         }
         failed = {each.number for node in nodes for each in node.devices if each.status == "down"}
-        silent = {name for name, node in health.items() if not node.up}
-        self._down = failed | {number for number, device in placement.devices.items() if device.node_id in silent}
+        heard = {name for name, node in health.items() if node.up}  # a new manager knows nothing of one that is down
+        self._down = failed | {number for number, device in placement.devices.items() if device.node_id not in heard}
         chunks = Counter[int]()
         for node in nodes:
             chunks.update({int(n): one.full + one.reduced + one.critical for n, one in node.ledger.items()})

@@ -115,6 +115,14 @@ def test_used_part_of_the_usable_space_stays_the_same_while_disks_are_down(down)
     assert space["bytes_usable"] - space["bytes_usable_free"] == pytest.approx(stored, rel=0.15)
 
 
+def test_host_that_a_new_manager_has_not_heard_from_offers_no_space():
+    disks = Disks(COPIES)
+    disks.upload(300)
+    disks.down = set(disks.numbers_of("a1"))
+    health = {name: node for name, node in disks.health().items() if name != "a1"}
+    assert 0.5 <= Capacity(disks.placement, health).summary()["bytes_usable_free"] / disks.upload() <= 1.05
+
+
 def test_dry_run_names_the_failed_disks_that_would_hold_up_its_move():
     disks = Disks(COPIES)
     disks.down = {1, 6}
