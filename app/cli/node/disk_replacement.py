@@ -66,6 +66,13 @@ class DiskReplacement(NewDisks):
 
     def _check(self, path: str, present: dict[str, str], *, lost: bool) -> None:
         """Nothing is changed before all checks have passed."""
+        self._check_directory(path, present)
+        old = device_with_id(self._cluster.state(), present[path])
+        self._require_other_copies(old, lost=lost)
+        self._check_directory(path, present)  # minutes may have passed
+        self._warn([path], [old.number] if old else [])
+
+    def _check_directory(self, path: str, present: dict[str, str]) -> None:
         state = self._cluster.state()
         replaced_disks.check_replacement(self._host, state, Path(path), present[path], self._others(present, path))
         if self._is_working(present[path]):
@@ -73,9 +80,6 @@ class DiskReplacement(NewDisks):
                 f"{self._host.node_id} still uses the old disk at {path}. Repeat the command once `zapfs admin check` "
                 f"names the disk. If it does not, run `systemctl restart {UNIT}`"
             )
-        old = device_with_id(state, present[path])
-        self._require_other_copies(old, lost=lost)
-        self._warn([path], [old.number] if old else [])
 
     def _require_other_copies(self, old: Device | None, *, lost: bool) -> None:
         """Raises CommandRefused. It waits, because each change of the layout, such as a disk that was just added, has

@@ -471,7 +471,7 @@ def test_added_disk_is_forgotten_once_it_is_removed(finalized):
 def test_no_disk_is_added_in_a_dry_run_or_if_one_is_unsuitable(finalized):
     site = finalized
     assert site.add_disks("b", is_dry_run=True)[0].startswith("dry run")
-    (site.disk("c") / "photos").mkdir(parents=True)
+    (site.disk("c") / "photos").mkdir(parents=True, exist_ok=True)
     with pytest.raises(Conflict, match="is not empty"):
         site.add_disks("b", "c")
     with pytest.raises(CannotStart, match="named twice"):
@@ -501,6 +501,20 @@ def test_replacement_waits_until_the_groups_are_compared(site, capsys):
 
     assert "is now device 4" in DiskReplacement(site.settings, site, site, compare).run(str(site.path), lost=False)
     assert "waiting at most 5 minutes" in capsys.readouterr().err
+
+
+def test_directory_is_checked_again_after_the_wait(site):
+    site.swap()
+    site.counts = RedundancyCounts(critical=1, unswept=1)
+
+    def mount_another_disk():
+        (site.path / "photos").mkdir(parents=True, exist_ok=True)
+        site.counts = RedundancyCounts()
+        site.step()
+
+    with pytest.raises((CannotStart, Conflict), match="photos"):
+        DiskReplacement(site.settings, site, site, mount_another_disk).run(str(site.path), lost=False)
+    assert (site.states(), os.listdir(site.path)) == ({OLD: IN}, ["photos"])
 
 
 def test_dry_run_warns_of_a_directory_on_a_disk_in_use(finalized, capsys):
