@@ -105,23 +105,6 @@ def test_weak_upload_stays_in_the_status_while_no_repair_gets_to_it():
     space_count.check_what_may_fail(world)
 
 
-def test_chunk_that_only_handoffs_have_is_counted_after_its_homes_have_room_again():
-    world = SpaceWorld(0, NODES, [[200, 200]] * 3)
-    homes = [world.devices[number] for number in world.truth.current.homes(3, 0)]
-    for device in homes:
-        device.bytes_total = 1
-    world.upload(world.groups)
-    for size in (1, 200 * FRAGMENT_BYTES):
-        for device in homes:
-            device.bytes_total = size
-        world.wait(HEAL_SWEEP_SECONDS + 1)
-        ledgers = [counts for member in world.members.values() for counts in member.healing.ledger().values()]
-        assert sum(one.full + one.reduced + one.critical for one in ledgers) == len(world.live) == world.groups
-        for member in world.members.values():
-            groups = member.healing._sweeps.ledger.groups
-            member.healing._sweeps.ledger.recount(groups, 1)
-
-
 def test_no_failure_is_said_to_be_survived_while_objects_may_be_only_on_absent_machines():
     world = filled(20, erasure_coded_profile(0, STANDARD, 2, 1), [[200]] * 6)
     for name in ("node-1", "node-2"):

@@ -8,6 +8,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from itertools import islice
+from typing import Final
 
 from app.core import limits
 from app.core.health import codes
@@ -38,6 +39,9 @@ class HealingDefaults:
     is_scrub_time: Callable[[], bool] = lambda: True
 
 
+_FAILED_BYTES_SECONDS: Final = 25  # a failed attempt is part of two measurements of a throttle's rate at most
+
+
 class HealingScheduler:
     """The healing of one file host. Changed settings take effect at once. The methods `*_turn` raise no StoreError."""
 
@@ -50,7 +54,7 @@ class HealingScheduler:
         self._repair_throttle = self._make_throttle(clocks, REPAIR)
         self._rebalance_throttle = self._make_throttle(clocks, REBALANCE)
         self._retry_ms = 0
-        self._reported: dict[str, tuple[int, int, bool]] = {}  # by kind: done, errors, and whether all attempts fail
+        self._reported: dict[str, tuple[int, int, float]] = {}  # by kind: done, errors, and until when the rate is 0
         writer = ReservingWriter(cluster, data.device, clocks.monotonic)
         repairer = self._repairer = FragmentRepairer(
             data, writer, self._repair_throttle, self._errors, self._repair, clocks
@@ -207,10 +211,15 @@ class HealingScheduler:
 
     def _rate(self, kind: str, counters: HealingCounters, throttle: Throttle) -> int:
         """0 while attempts only fail. Their bytes would make work that lacks space seem to proceed."""
-        done, errors, only_fails = self._reported.get(kind, (0, 0, False))
-        only_fails = counters.done == done and (only_fails or counters.errors > errors)
-        self._reported[kind] = counters.done, counters.errors, only_fails
-        return 0 if only_fails else throttle.rate
+        now_s = self._clocks.monotonic()
+        done, errors, failing_until_s = self._reported.get(kind, (0, 0, now_s))
+        if counters.done > done:
+            failing_until_s = now_s
+        elif counters.errors > errors:
+            failing_until_s = now_s + _FAILED_BYTES_SECONDS
+        self._reported[kind] = counters.done, counters.errors, failing_until_s
+        rate = throttle.rate  # read in any case, which begins its next measurement
+        return 0 if now_s < failing_until_s else rate
 
     def conditions(self, node: str) -> list[Condition]:
         """Those of the scrub, and drains that damage holds up. `node`: "" on a single server."""
