@@ -80,6 +80,9 @@ class WorldDevice(MemoryOrder):
     def _stored(self):
         return [StoredFragment(name, len(data)) for name, data, _ in self.held_by_id.values()]
 
+    def _stored_ids(self):
+        return self.held_by_id
+
     def _intact(self, fragment_id):
         return memoryview(self._sound(fragment_id)) if self.is_sound(fragment_id) else None
 

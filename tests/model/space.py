@@ -4,6 +4,7 @@ python -m tests.model.space [--seeds 2000] [--first 0] [--verbose]
 """
 
 import argparse
+import gc
 import sys
 from collections import Counter
 from contextlib import suppress
@@ -222,6 +223,8 @@ def main():
     parser.add_argument("--first", type=int, default=0)
     parser.add_argument("--verbose", action="store_true", help="print each event")
     options = parser.parse_args()
+    gc.freeze()
+    gc.set_threshold(50_000)  # the default takes a tenth of the time
     begun, failed, counts = monotonic(), 0, Counter()
     for seed in range(options.first, options.first + options.seeds):
         try:

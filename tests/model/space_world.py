@@ -10,6 +10,7 @@ import sys
 from collections import Counter
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
+from operator import itemgetter
 from types import SimpleNamespace
 from unittest.mock import patch
 
@@ -76,7 +77,7 @@ class SizedDevice(WorldDevice):
 
     @property
     def bytes_free(self):
-        return max(0, self.bytes_total - sum(len(held[1]) for held in self.held_by_id.values()))
+        return max(0, self.bytes_total - sum(map(len, map(itemgetter(1), self.held_by_id.values()))))
 
     def stats(self):
         free = self.bytes_free

@@ -43,9 +43,12 @@ class MemoryOrder:
         self._enter("verify_bulk")
         return [len(self._intact(one) or b"") for one in fragment_ids]
 
+    def _stored_ids(self):
+        return [each.name.blob_id for each in self._stored()]
+
     def group_digests(self, ranges):
         self._enter("digests")
-        ids = [each.name.blob_id for each in self._stored()]
+        ids = self._stored_ids()
         return [_digests(ids, *span) if self.has_digests else None for span in ranges]
 
 
