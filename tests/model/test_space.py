@@ -4,7 +4,6 @@ import pytest
 
 from app.core.cluster.commands import SetDeviceState
 from app.core.health import codes
-from app.core.limits import HEAL_SWEEP_SECONDS
 from app.core.placement.cluster_map import OUT, STANDARD, erasure_coded_profile
 from tests.model import space, space_count
 from tests.model.space_operator import restore_health
@@ -129,3 +128,14 @@ def test_work_whose_attempts_fail_for_space_does_not_seem_to_proceed(kind):
     assert [healing.work()[kind].bytes_per_s for _ in range(2)] == [0, 0]
     counters.done += 1
     assert healing.work()[kind].bytes_per_s > 0
+
+
+def test_verification_has_a_rate_long_after_an_error():
+    world = filled(50)
+    healing = world.members["node-1"].healing
+    healing._rebalancer.counters.errors += 1
+    for _ in range(4):
+        healing.work()
+        healing._rebalance_throttle.spend(100 * FRAGMENT_BYTES)
+        world.tick(10)
+    assert healing.work()[1].bytes_per_s > 0

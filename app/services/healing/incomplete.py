@@ -84,13 +84,14 @@ class IncompleteBlobs:
         this node leads. With a long repair, the next one can be hours away."""
         placement = view.placement
 
-        def is_uncounted(blob_id: BlobId, seen_ms: int) -> bool:
+        def is_uncounted(blob_id: BlobId, places: tuple[FragmentPlace, ...], seen_ms: int) -> bool:
             if blob_id in self._postponed or is_write_in_progress(blob_id, now_ms - _COUNTED_MS):
                 return True
             key = view.group_key_of(blob_id)
             if key is None or (sweep := sweeps.get(key)) is None:
                 return False
-            if seen_ms < sweep.date_ms and not sweep.has_young:
+            is_at_home = any(number in view.up and number in view.homes(key) for _, number in places)
+            if is_at_home and seen_ms < sweep.date_ms and not sweep.has_young:
                 return False  # its fragments may have been moved home meanwhile
             return sweep.date_ms - _YOUNG_MS < blob_id_time_ms(blob_id) < now_ms
 
@@ -106,5 +107,5 @@ class IncompleteBlobs:
         return {
             blob_id: judge(profile_number_of(blob_id), placement.homes(blob_id), places)
             for blob_id, (places, seen_ms) in self._kept.items()
-            if placement.profile(blob_id) and is_uncounted(blob_id, seen_ms)
+            if placement.profile(blob_id) and is_uncounted(blob_id, places, seen_ms)
         }

@@ -10,7 +10,6 @@ from collections import Counter, OrderedDict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property, partial
-from itertools import chain
 from typing import Final, NamedTuple
 
 from app.core import limits
@@ -47,6 +46,7 @@ from app.services.healing.digests import (
     digests_by_group,
 )
 from app.services.healing.doubts import CONFIRMATION_MS, Doubts
+from app.services.healing.handed_off import depends_on_handoffs, may_hide_blobs
 from app.services.healing.incomplete import NO_SWEEP, IncompleteBlobs, LastSweep
 from app.services.healing.redundancy import (
     CLOCK_SKEW_MS_MAX,
@@ -97,8 +97,7 @@ def group_signature(view: ClusterView, key: GroupKey) -> GroupSignature:
 class GroupCounts:
     """The number of blobs of a group, by (profile number, redundancy level). `unreadable` and `margins`: by profile
     number, as in RedundancyCounts. `holders`: the devices on which those margins rely, including handoffs. `absent`:
-    former holders that were down. `exposures`: by profile number, also of blobs that are too young to count.
-    `has_homeless`: a blob was found on none of its homes."""
+    former holders that were down. `exposures`: by profile number, also of blobs that are too young to count."""
 
     blobs: dict[tuple[int, str], int] = field(default_factory=dict)
     unreadable: Counter[int] = field(default_factory=Counter)
@@ -106,7 +105,6 @@ class GroupCounts:
     holders: set[int] = field(default_factory=set)
     absent: set[int] = field(default_factory=set)
     exposures: dict[int, Exposure | None] = field(default_factory=dict)
-    has_homeless: bool = False
 
     def add_exposure(self, profile: int, exposure: Exposure) -> None:
         self.exposures[profile] = combined((exposure, self.exposures.get(profile)))
@@ -154,7 +152,7 @@ class GroupState:
     `moves_ms`: when a node last reported progress in moving many fragments. `is_urgent`: it has critical blobs, and no
     repair was tried since they were counted; blobs that cannot be repaired must not hold up other groups.
     `disks_survived`: of its weakest blob, under the same proviso.
-    `doubts`: about blobs with too few fragments.
+    `doubts`: about blobs with too few fragments. `uses_handoffs`: a blob depended on them, or a home has been full.
     `awaited`: the homes without room, if only they keep it from being repaired; `awaited_ms`: since when."""
 
     since_ms: int
@@ -175,11 +173,12 @@ class GroupState:
     awaited_ms: int = 0
     doubts: Doubts = field(default_factory=Doubts)
     prefetched: _Prefetched | None = None
+    uses_handoffs: bool = False
 
-    def is_handed_off(self, view: ClusterView, key: GroupKey) -> bool:
-        """As ClusterView.is_handed_off. A blob that only handoffs have also stays there for a while after its homes
-        have room again."""
-        return view.is_handed_off(key) or self.counts.has_homeless
+    def asks_handoffs(self, view: ClusterView, key: GroupKey) -> bool:
+        """Whether the next comparison needs the digests of all devices. Neither a new leader nor the remaining homes
+        can tell what only the handoffs have."""
+        return self.uses_handoffs or view.is_handed_off(key) or self.signature != group_signature(view, key)
 
     def has_digests(self, view: ClusterView, key: GroupKey, at_ms: int) -> bool:
         """Whether `prefetched` is recent, and of the present devices."""
@@ -248,6 +247,7 @@ class RedundancyReport:
             if state is None or state.epoch != epoch:
                 counts = GroupCounts() if state is None else state.counts
                 self.groups[key] = GroupState(at_ms, epoch, counts=counts)
+            self.groups[key].uses_handoffs |= view.is_handed_off(key)
 
     def mark_empty_compared(self, view: ClusterView, at_ms: int) -> None:
         """Mark groups of an empty cluster as compared, except those that have to complete a new epoch."""
@@ -334,11 +334,13 @@ ProfileAndBlob = tuple[Profile, FragmentLocations]
 class WalkResult:
     """The result of a walk so far. `has_work`: a later walk may repair more. `is_complete`: nothing found so far
     keeps the group from being complete. `has_young`: a blob is to be counted again soon. `has_loss`: an
-    unreadable blob may be needed. `awaited`: homes that have no room; they do not count as `has_work`."""
+    unreadable blob may be needed. `awaited`: homes that have no room; they do not count as `has_work`.
+    `uses_handoffs`: as in GroupState."""
 
     counts: GroupCounts = field(default_factory=GroupCounts)
     doubts: Doubts = field(default_factory=Doubts)
     awaited: set[int] = field(default_factory=set)
+    uses_handoffs: bool = False
     has_loss: bool = False
     has_young: bool = False
     lacks_fragments: bool = False
@@ -472,7 +474,7 @@ class GroupSweeper:
         counts change as blobs are repaired."""
         found = WalkResult(is_complete=not walk.has_devices_down())
         span = group_range(walk.key[1], walk.view.placement.groups)
-        agreeing = self._compare_digests(walk)
+        agreeing = self._compare_digests(walk, found)
         for blobs in agreeing or ():
             self._count_agreeing(walk, blobs, found)
         for batch in walk_blobs(self._data.device, walk.devices_to_ask(), span) if agreeing is None else ():
@@ -497,6 +499,7 @@ class GroupSweeper:
         is_untried = not walk.repairs or bool(awaited)
         state.is_urgent = is_untried and found.counts.has_critical
         state.disks_survived = found.counts.disks_survived if is_untried else math.inf
+        state.uses_handoffs = found.uses_handoffs or walk.view.is_handed_off(walk.key)
         state.last_sweep = LastSweep(walk.date_ms, found.has_young)
         state.recount_ms = walk.at_ms + limits.HEAL_WRITE_IN_PROGRESS_SECONDS * 1000 if found.has_young else 0
         state.doubts, state.prefetched = found.doubts, None  # digests from before a repair are outdated
@@ -508,7 +511,7 @@ class GroupSweeper:
     def prefetch(self, view: ClusterView, groups: Mapping[GroupKey, GroupState]) -> None:
         """Fetch the digests for the next comparison of these groups, with one request to each device."""
         asked = {
-            key: devices_to_compare(view, key, is_handed_off=state.is_handed_off(view, key))
+            key: devices_to_compare(view, key, is_handed_off=state.asks_handoffs(view, key))
             for key, state in groups.items()
         }
         found = digests_by_group(self._data.device, view, asked)
@@ -516,22 +519,25 @@ class GroupSweeper:
         for key, state in groups.items():
             state.prefetched = _Prefetched(group_signature(view, key), until_ms, found.get(key))
 
-    def _compare_digests(self, walk: GroupWalk) -> list[AgreeingBlobs] | None:
+    def _compare_digests(self, walk: GroupWalk, found: WalkResult) -> list[AgreeingBlobs] | None:
         """None if the group must be listed. Digests also differ during each write, so those of a large group are
         compared several times, unless it is known to need repair."""
         view, key, state = walk.view, walk.key, walk.state
-        prefetched = None if walk.repairs else state.prefetched
-        is_handed_off = state.is_handed_off(view, key)
+        if walk.verifies_moves():
+            return None
+        is_handed_off = view.is_handed_off(key)
         numbers = devices_to_compare(view, key, is_handed_off=is_handed_off)
+        known = state.prefetched.held if state.prefetched and not walk.repairs else None
         if walk.repairs and walk.is_moving():
             numbers = walk.devices_to_ask()
-        if prefetched is not None and prefetched.held is not None and prefetched.held.keys() != set(numbers):
-            prefetched = None  # fetched for other devices, for example before a home became full
-        for _ in range(0 if walk.verifies_moves() else _DIGEST_TRIES):
-            if prefetched is None:
-                held = digests_by_group(self._data.device, view, {key: numbers}).get(key)
-            else:
-                held, prefetched = prefetched.held, None
+        elif not is_handed_off and state.asks_handoffs(view, key):
+            known = self._digests(walk, devices_to_compare(view, key, is_handed_off=True), known)
+            found.uses_handoffs = known is None  # so that they are asked again
+            if known is not None and may_hide_blobs(self._data.device, view, key, known):
+                walk.handoffs.update(number for number in known if known[number])
+                return None
+        for _ in range(_DIGEST_TRIES):
+            held, known = self._digests(walk, numbers, known), None
             if is_handed_off:
                 walk.handoffs.update(number for number in numbers if held is None or held[number])
             if held is None:
@@ -544,6 +550,12 @@ class GroupSweeper:
                 return agreeing
             self._pause(_WRITE_SECONDS)
         return None
+
+    def _digests(self, walk: GroupWalk, numbers: Sequence[int], known: HeldDigests | None) -> HeldDigests | None:
+        """Those of these devices; None if one is unknown. `known` can lack some, for example since a home is full."""
+        if known is not None and known.keys() >= set(numbers):
+            return {number: known[number] for number in numbers}
+        return digests_by_group(self._data.device, walk.view, {walk.key: numbers}).get(walk.key)
 
     def _count_agreeing(self, walk: GroupWalk, blobs: AgreeingBlobs, found: WalkResult) -> None:
         """Count them as a listing would. They are readable, so their names do not matter."""
@@ -623,6 +635,7 @@ class GroupSweeper:
             self._add_young_margins(walk, [one for one in young if one[1].distinct_fragments >= one[0].needed], found)
         self._add_young_exposures(walk, batch, young, found)
         answered = bool(short) and self._ask_other_devices(walk, batch, [blob for _, blob in short])
+        found.uses_handoffs |= any(depends_on_handoffs(walk.view, walk.key, blob) for _, blob in (*short, *young))
         self._mark_garbage(short, found)
         if not walk.repairs:
             for profile, blobs in _alike(walk, short):
@@ -791,7 +804,6 @@ class GroupSweeper:
                 if level != LOST:
                     found.counts.add_exposure(profile.number, exposure)
                 found.counts.holders.update(*blob.where.values())
-                found.counts.has_homeless |= set(walk.view.all_homes(walk.key)).isdisjoint(chain(*blob.where.values()))
                 if not walk.has_devices_down():  # otherwise its old places stay
                     found.has_young |= any(len(each) > 1 for each in blob.where.values())  # it may be moving right now
             if level == CRITICAL and blob.distinct_fragments < profile.needed and not blob.moved:

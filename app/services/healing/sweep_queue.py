@@ -49,7 +49,7 @@ class SweepQueue:
         self._sweeper = sweeper
         self._comparing: _RunningWalk | None = None
         self._repairing: _RunningWalk | None = None
-        self._led_by: tuple[Placement, frozenset[int], frozenset[int]] | None = None
+        self._led_by: tuple[Placement, frozenset[int], frozenset[int], frozenset[int]] | None = None
         self._moves: dict[str, int] = {}
         self._changed: list[GroupKey] = []  # the last one is compared next
         self.ledger = RedundancyReport()
@@ -109,9 +109,9 @@ class SweepQueue:
                 return
 
     def update_led_groups(self, view: ClusterView, at_ms: int) -> None:
-        """Determine the groups that this node leads, when the placement, the devices that are up, or its own
-        changed."""
-        inputs = view.placement, view.up, view.own
+        """Determine the groups that this node leads, when the placement changed, or the devices that are up,
+        have room or are its own."""
+        inputs = view.placement, view.up, view.with_room, view.own
         if self._led_by is None or self._led_by[0] is not inputs[0] or self._led_by[1:] != inputs[1:]:
             self.ledger.set_led_groups(view, view.groups_led(), at_ms)
             self._led_by = inputs

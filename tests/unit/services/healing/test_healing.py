@@ -600,21 +600,24 @@ def test_paused_work_does_not_run():
 
 
 @pytest.mark.parametrize("blobs", [0, 40])
-def test_healthy_groups_cost_one_request_of_each_leader_to_each_home(blobs):
+def test_healthy_groups_cost_one_request_of_each_leader_to_each_device_and_then_only_to_homes(blobs):
     world = calm_world()
     for _ in range(blobs):
         written(world)
     asked = []
     world.watch = lambda what, device, fragment: asked.append(what)
     heal(world, ("compare",))
-    groups = len(
-        {(homes[0], home) for groups in world.truth.current.maps.values() for homes in groups for home in homes}
-    )
-    assert asked == ["digests"] * groups
+    pairs = {(homes[0], home) for groups in world.truth.current.maps.values() for homes in groups for home in homes}
+    assert asked == ["digests"] * len({leader for leader, _ in pairs}) * len(world.devices)
+    asked.clear()
+    for member in world.members.values():
+        member.healing._sweeps.ledger.recount(member.healing._sweeps.ledger.groups, 1)
+    heal(world, ("compare",))
+    assert asked == ["digests"] * len(pairs)
     heal(world, rounds=5)
-    assert len(asked) == groups
+    assert len(asked) == len(pairs)
     heal(world, ("rebalance",))
-    assert asked[groups:] == ["digests"] * len(world.devices)
+    assert asked[len(pairs) :] == ["digests"] * len(world.devices)
     assert ledger(world) == (blobs, 0, 0, 0)
 
 

@@ -1,0 +1,41 @@
+"""Finds blobs that the digests of a group's homes can miss, because full homes left them to other devices.
+
+Such a blob stays on its handoffs until the homes have room above their reserve. See docs/internals/cluster.md.
+"""
+
+from app.core import limits
+from app.core.placement.cluster_map import group_range, profile_number_of
+from app.services.healing.digests import HeldDigests, profiles_of
+from app.services.healing.redundancy import (
+    ClusterView,
+    DeviceByNumber,
+    FragmentLocations,
+    GroupKey,
+    every_fragment,
+    query_device,
+    walk_blobs,
+)
+
+
+def depends_on_handoffs(view: ClusterView, key: GroupKey, blob: FragmentLocations) -> bool:
+    """Whether a handoff has a part of the blob, and a reachable home has none. Handoffs that only stand in for homes
+    that are down do not count."""
+    holders = set[int]().union(*blob.where.values())
+    return not holders.issubset(view.all_homes(key)) and not view.up.intersection(view.homes(key)) <= holders
+
+
+def may_hide_blobs(device: DeviceByNumber, view: ClusterView, key: GroupKey, held: HeldDigests) -> bool:
+    """Whether a blob of the group may depend on handoffs. `held`: the digests of all devices.
+
+    Only the handoffs are listed, and only one page, so that a host that has just failed causes no listing of homes."""
+    profiles, homes = {profile.number for profile in profiles_of(view, key)}, view.all_homes(key)
+    handoffs = [number for number in held if number not in homes and any(one in profiles for one, _ in held[number])]
+    if not handoffs:
+        return False
+    if any(sum(one.count for one in held[number].values()) >= limits.HEAL_PAGE_NAMES for number in handoffs):
+        return True
+    batches = list(walk_blobs(device, handoffs, group_range(key[1], view.placement.groups)))
+    blobs = [blob for batch in batches for blob in batch.blobs if profile_number_of(blob.blob_id) in profiles]
+    for number in sorted(view.up.intersection(view.homes(key))):
+        query_device(device, number, every_fragment(blobs, key[0]))  # one that does not respond seems to lack them
+    return bool(batches[-1].silent) or any(depends_on_handoffs(view, key, blob) for blob in blobs)
