@@ -95,6 +95,16 @@ def test_only_the_machine_of_a_failed_disk_may_stop():
     assert [not space_count.stop_obstacles(world, name) for name in MACHINES] == [False, True, False]
 
 
+@pytest.mark.parametrize(("data", "parity", "hosts", "level"), [(5, 4, 1, "reduced"), (4, 2, 0, "critical")])
+def test_failed_disk_is_critical_only_if_no_machine_may_fail_beside_it(data, parity, hosts, level):
+    world = filled(20, erasure_coded_profile(0, STANDARD, data, parity))
+    world.offline.add(world.inside("node-2")[0])
+    world.settle()
+    shown = world.status.redundancy()
+    assert (shown["data_hosts_may_fail"], shown["level"]) == (hosts, level)
+    space_count.check_what_may_fail(world)
+
+
 def test_weak_upload_stays_in_the_status_while_no_repair_gets_to_it():
     world = SpaceWorld(0, SERVER, [[40, 300, 300, 300]])
     world.upload(50)

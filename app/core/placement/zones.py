@@ -149,13 +149,25 @@ def zone_losses_survived_now(placement: Placement, profile: Profile, down: Colle
     """As `zone_losses_survived`, for stored chunks while devices are down or data is moved. A fragment that is being
     moved may be on either device, and so depends on both."""
     zones = {number: zone_of(placement, number) for number in placement.devices}
-    if len(set(zones.values())) < 2 or profile.width not in placement.current.maps:
+    return _losses_survived_now(placement, profile, down, zones)
+
+
+def host_losses_survived_now(placement: Placement, profile: Profile, down: Collection[int]) -> int:
+    """As `zone_losses_survived_now`, for hosts."""
+    hosts = {number: device.node_id for number, device in placement.devices.items()}
+    return _losses_survived_now(placement, profile, down, hosts)
+
+
+def _losses_survived_now(
+    placement: Placement, profile: Profile, down: Collection[int], domains: Mapping[int, str]
+) -> int:
+    if len(set(domains.values())) < 2 or profile.width not in placement.current.maps:
         return 0
     survived = []
     for group in range(placement.groups):
         reachable = [holders for holders in placement.holders(profile.width, group) if holders.isdisjoint(down)]
-        by_zone = Counter(zone for holders in reachable for zone in {zones[number] for number in holders})
-        survived.append(failures_survived(by_zone.values(), len(reachable) - profile.needed))
+        shares = Counter(domain for holders in reachable for domain in {domains[number] for number in holders})
+        survived.append(failures_survived(shares.values(), len(reachable) - profile.needed))
     return min(survived)
 
 

@@ -47,7 +47,7 @@ from app.core.placement.margins import NO_MARGIN, ZONE, Margin, smallest
 from app.core.placement.savings import status_field
 from app.core.placement.shared_disks import count_unverified, physical_losses_survived
 from app.core.placement.upload_room import losses_with_uploads
-from app.core.placement.zones import zone_losses_survived_now, zones_in_service
+from app.core.placement.zones import zones_in_service
 from app.ports.cluster import Cluster, HeartbeatClient
 from app.services.cluster.availability import drives_of, probed_quorum_conditions, quorum_conditions, upload_devices
 from app.services.cluster.census_exchange import result_of
@@ -79,6 +79,7 @@ from app.services.cluster.redundancy_levels import (
     DeviceFacts,
     Redundancy,
     has_unreachable_group,
+    layout_margin,
     redundancy_of,
     sum_ledgers,
 )
@@ -148,7 +149,7 @@ class ClusterStatus:
         self._unheard: dict[str, int] = {}  # file host -> since when the managers' leader has not heard of it
         self._gateways_unheard_ms: int | None = None  # since when it has heard of no gateway
         self._survived: tuple[Placement | None, dict[int, tuple[int, int]]] = None, {}
-        self._zones_survived: tuple[Placement | None, set[int], dict[int, int]] = None, set(), {}
+        self._survived_now: tuple[Placement | None, set[int], dict[int, Margin]] = None, set(), {}
         self._zones_warned: tuple[Placement | None, list[Condition]] = None, []
 
     def summary(self) -> JsonObject:
@@ -324,14 +325,14 @@ class ClusterStatus:
             if is_exceeded and has_unreachable_group(placement, placement.profiles[number], down):
                 counts = replace(counts, unreadable=max(1, counts.unreadable))
             settled = healed or (facts.reported and not (counts.unswept or placement.previous))
-            zones = self._zone_losses_survived(placement, down)[number]
-            found[str(number)] = redundancy_of(counts, Margin(*layout, zones), facts, settled=settled)
+            margin = self._layout_margins(placement, down)[number]
+            found[str(number)] = redundancy_of(counts, margin, facts, settled=settled)
         level = min((one.level for one in found.values()), key=LEVELS.index, default=UNKNOWN)
         margins = [NO_MARGIN] if self.is_converting() else [one.margin for one in found.values()]
-        margin = smallest(margins) if None not in margins or NO_MARGIN in margins else None
+        least = smallest(margins) if None not in margins or NO_MARGIN in margins else None
         waiting = sum(one.waiting for one in found.values() if (one.level == UNKNOWN) == (level == UNKNOWN))
         level = UNKNOWN if level == FULL and not healed else level
-        return {**found, _EVERYTHING: Redundancy(level, 0 if level == LOST else waiting, margin)}
+        return {**found, _EVERYTHING: Redundancy(level, 0 if level == LOST else waiting, least)}
 
     def _silent_hosts(self, health: Mapping[str, NodeHealth]) -> set[str]:
         """The file hosts that were already down when the current leader was elected."""
@@ -365,16 +366,16 @@ class ClusterStatus:
             self._survived = placement, found
         return self._survived[1]
 
-    def _zone_losses_survived(self, placement: Placement, down: set[int]) -> dict[int, int]:
-        """By profile, while these devices are down. Cheap while neither they nor the placement change."""
-        if self._zones_survived[0] is not placement or self._zones_survived[1] != down:
-            absent = down | {number for number, device in placement.devices.items() if device.state == OUT}
+    def _layout_margins(self, placement: Placement, down: set[int]) -> dict[int, Margin]:
+        """Of full chunks by profile, while these devices are down. Cheap while neither they nor the placement
+        change."""
+        if self._survived_now[0] is not placement or self._survived_now[1] != down:
             found = {
-                profile.number: zone_losses_survived_now(placement, profile, absent)
-                for profile in placement.profiles_in_use()
+                number: layout_margin(placement, placement.profiles[number], survived, down)
+                for number, survived in self._losses_survived(placement).items()
             }
-            self._zones_survived = placement, down, found
-        return self._zones_survived[2]
+            self._survived_now = placement, down, found
+        return self._survived_now[2]
 
     def conditions(self, of_disks: Iterable[Condition] = ()) -> Iterator[Condition]:
         """The conditions of the devices, the redundancy and the database; in a cluster also those of all nodes.

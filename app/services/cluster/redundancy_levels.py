@@ -1,11 +1,12 @@
 """The redundancy of stored chunks: the layout's, less what is down, and at most that of the fragments that exist."""
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Sequence, Set
 from dataclasses import asdict, fields
 from typing import NamedTuple
 
-from app.core.placement.cluster_map import Device, Placement, Profile, RedundancyCounts
+from app.core.placement.cluster_map import OUT, Device, Placement, Profile, RedundancyCounts
 from app.core.placement.margins import NO_MARGIN, Margin, assumed_margin, smallest
+from app.core.placement.zones import host_losses_survived_now, zone_losses_survived_now
 from app.services.cluster.redundancy_history import CRITICAL, LOST, REDUCED, UNKNOWN, level_of
 
 
@@ -51,16 +52,21 @@ def _reported_margin(placement: Placement, profile: Profile, ledger: RedundancyC
     return assumed_margin(placement, profile, reduced=not ledger.critical) if ledger.reduced + ledger.critical else None
 
 
-def redundancy_of(counts: RedundancyCounts, layout: Margin, facts: DeviceFacts, *, settled: bool) -> Redundancy:
-    """Derive the redundancy from the chunk counts.
-
-    `layout`: the margin of full chunks while all devices work; for zones, with those that work now.
-    `settled`: nothing is compared or moved.
-    """
-    down = facts.down
+def layout_margin(placement: Placement, profile: Profile, survived: tuple[int, int], down: Set[int]) -> Margin:
+    """Of full chunks while these devices are down. `survived`: the hosts and disks that may fail while all work."""
+    absent = {*down, *(number for number, device in placement.devices.items() if device.state == OUT)}
+    zones = zone_losses_survived_now(placement, profile, absent)
+    hosts = survived[0] - len({placement.devices[number].node_id for number in down})
+    if down:  # one failed disk costs a wide profile less than its whole host would
+        hosts = max(hosts, min(survived[0], host_losses_survived_now(placement, profile, absent)))
     # Whatever survives the loss of a zone also survives the loss of one of its hosts or disks.
-    hosts = max(layout.zones, layout.hosts - len({one.node_id for one in down}))
-    margin = Margin(hosts, max(layout.zones, layout.disks - len(down)), layout.zones)
+    return Margin(max(zones, hosts), max(zones, survived[1] - len(down)), zones)
+
+
+def redundancy_of(counts: RedundancyCounts, margin: Margin, facts: DeviceFacts, *, settled: bool) -> Redundancy:
+    """Derive the redundancy from the chunk counts. `margin`: see layout_margin. `settled`: nothing is compared or
+    moved."""
+    down = facts.down
     level = level_of(asdict(counts), len(down), margin.hosts if facts.by_hosts else margin.disks, settled=settled)
     if counts.hosts_survived is not None and counts.disks_survived is not None:
         margin = Margin(
