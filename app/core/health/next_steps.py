@@ -143,8 +143,12 @@ def _majority(facts: Facts) -> _Steps:
 def _members(facts: Facts, outage: Outage) -> _Steps:
     """For a database that has stopped."""
     kind = facts.installation
-    start = [describe(StepKind.START_VOTERS, kind, outage.unreachable)] if outage.unreachable else []
-    if not outage.holder and start:
+    running = [one for one in facts.hosts if one.name in outage.unreachable and one.state is HostState.RUNNING]
+    silent = [name for name in outage.unreachable if name not in {one.name for one in running}]
+    start = [describe(StepKind.START_VOTERS, kind, silent)] if silent else []
+    start += _host_steps(facts, running)
+    is_premature = running and not outage.restarts_by_itself  # to give up a member that may have the newest writes
+    if start and (is_premature or not outage.holder):
         return [*start, _step(StepKind.READ_RECOVERY, facts)]
     if not (outage.holder and outage.addresses) or outage.restarts_by_itself:
         return [_step(StepKind.AWAIT_DATABASE, facts)]

@@ -224,3 +224,16 @@ def test_text_names_few_of_many_disks_and_the_step_has_all():
     disks = tuple(DiskFacts(f"/disks/{number}", number, is_down=True) for number in range(12))
     first, _ = next_steps("reads_unavailable", "", Facts(SERVER, disks=disks))
     assert (first.devices, "disks /disks/0, /disks/1, /disks/2 and 9 more" in first.text) == (tuple(range(12)), True)
+
+
+@pytest.mark.parametrize(
+    ("state", "expected"),
+    [
+        (HostState.SILENT, [StepKind.START_VOTERS, StepKind.CONTINUE_WITHOUT]),
+        (HostState.RUNNING, [StepKind.READ_LOG, StepKind.READ_RECOVERY]),
+    ],
+)
+def test_database_member_of_a_running_machine_is_not_given_up(state, expected):
+    outage = Outage(has_leader=True, is_database_stopped=True, unreachable=("c",), addresses=("c",), holder="a")
+    facts = Facts(InstallationKind.NODES, (HostFacts("c", state, ()),), outage=outage)
+    assert [one.step for one in next_steps("database_stopped", "", facts)] == expected
