@@ -105,6 +105,14 @@ def test_failed_disk_is_critical_only_if_no_machine_may_fail_beside_it(data, par
     space_count.check_what_may_fail(world)
 
 
+def test_failed_disk_of_a_running_machine_is_not_said_to_wait_for_an_automatic_rebuild():
+    world = filled(85)
+    world.offline.add(max(world.inside("node-2"), key=lambda number: world.devices[number].size))
+    world.settle()
+    (waits,) = (one for one in world.status.verdict().problems if one.code == codes.REBUILD_WAITS_FOR_SPACE.code)
+    assert "can only be rebuilt on a new disk, because otherwise device" in waits.message
+
+
 def test_weak_upload_stays_in_the_status_while_no_repair_gets_to_it():
     world = SpaceWorld(0, SERVER, [[40, 300, 300, 300]])
     world.upload(50)

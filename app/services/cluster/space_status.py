@@ -51,8 +51,11 @@ class SpaceStatus:
             refusal = rebuild.refusal(health, self._paths)
             if refusal and refusal.limit:
                 device, names = placement.devices[refusal.limit.number], self._names(placement, lost)
+                running = {name for name, node in health.items() if node.up}
+                is_manual = self._is_cluster and all(placement.devices[one].node_id in running for one in lost)
+                outcome = "can only be rebuilt on a new disk" if is_manual else "is not rebuilt on the others"
                 yield codes.REBUILD_WAITS_FOR_SPACE(
-                    f"the data of {names} is not rebuilt on the others, because {refusal.reason}",
+                    f"the data of {names} {outcome}, because {'otherwise ' * is_manual}{refusal.reason}",
                     subject=subject_of(device, self._paths),
                 )
 
