@@ -174,9 +174,8 @@ def measure(root: Path, objects: int, total_bytes: int, aws: Sequence[str]) -> F
     """Back up a server with one disk, and restore it to four. Raises AssertionError for any difference."""
     sizes, destination = plan_sizes(objects, total_bytes), root / "backup"
     figures = Figures(objects, sum(sizes.values()))
-    with Server(
-        root / "original", workers=1, credentials=KEYS, arguments=["--gc-grace-s", "0", "--gc-interval-s", "1"]
-    ) as server:
+    arguments = ["--gc-grace-s", "0", "--gc-interval-s", "1", "--checkpoint-interval-s", "0"]  # one job runs at a time
+    with Server(root / "original", workers=1, credentials=KEYS, arguments=arguments) as server:
         assert server.raw().call("PUT", f"/{BUCKET}").status == 200
         upload(server, sizes, 0)
         load, manager = Load(server), manager_of(server)
