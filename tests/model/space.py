@@ -224,7 +224,7 @@ def main():
     parser.add_argument("--verbose", action="store_true", help="print each event")
     options = parser.parse_args()
     gc.freeze()
-    gc.set_threshold(50_000)  # the default takes a tenth of the time
+    gc.set_threshold(50_000)  # fewer collections, because the model keeps many small objects
     begun, failed, counts = monotonic(), 0, Counter()
     for seed in range(options.first, options.first + options.seeds):
         try:

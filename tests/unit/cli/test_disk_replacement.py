@@ -471,7 +471,7 @@ def test_added_disk_is_forgotten_once_it_is_removed(finalized):
 def test_no_disk_is_added_in_a_dry_run_or_if_one_is_unsuitable(finalized):
     site = finalized
     assert site.add_disks("b", is_dry_run=True)[0].startswith("dry run")
-    (site.disk("c") / "photos").mkdir(parents=True, exist_ok=True)
+    (site.disk("c") / "photos").mkdir(parents=True)
     with pytest.raises(Conflict, match="is not empty"):
         site.add_disks("b", "c")
     with pytest.raises(CannotStart, match="named twice"):
