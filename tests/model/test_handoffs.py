@@ -2,7 +2,9 @@
 
 import pytest
 
-from app.core.limits import HEAL_SWEEP_SECONDS
+from app.core.errors import Unavailable
+from app.core.limits import HEAL_SWEEP_SECONDS, HEAL_WRITE_IN_PROGRESS_SECONDS
+from app.services.healing.group_walk import GroupWalk
 from tests.model import space, space_count
 from tests.model.space_world import FRAGMENT_BYTES, NODES, SpaceWorld, small_chunks
 
@@ -98,6 +100,49 @@ def test_handoffs_for_a_failed_home_cause_no_listing_of_the_others(case, monkeyp
         monkeypatch.setattr(case.world.devices[home], "list_fragments", lambda *_: pytest.fail("a home was listed"))
     case.world.wait(60)
     case.compare()
+    case.check()
+
+
+def test_chunk_is_counted_if_its_handoffs_have_no_digests(case):
+    case.upload_to(case.spares[:2])
+    case.leave_room_on(case.world.devices)
+    for number in case.spares:
+        case.world.devices[number].has_digests = False
+    for _ in range(2):
+        case.compare()
+        case.check()
+
+
+def test_group_is_not_swept_while_a_handoff_does_not_respond(case, monkeypatch):
+    def refuse(*_):
+        raise Unavailable("no response")
+
+    case.upload_to(case.spares[:2])
+    case.leave_room_on(case.world.devices)
+    with monkeypatch.context() as patch:
+        for number in case.spares[:2]:
+            patch.setattr(case.world.devices[number], "group_digests", refuse)
+            patch.setattr(case.world.devices[number], "list_fragments", refuse)
+        case.compare()
+        assert case.machines[0].healing._sweeps.ledger.groups[3, 0].doubts.is_open
+    case.world.wait(HEAL_WRITE_IN_PROGRESS_SECONDS + 1)
+    case.check()
+    assert not case.machines[0].healing._sweeps.ledger.groups[3, 0].doubts.is_open
+
+
+def test_chunk_is_counted_although_its_homes_were_full_only_during_one_walk(case):
+    world, healing = case.world, case.machines[0].healing
+    world.devices[case.homes[0]].has_digests = False  # a walk pauses only while it lists
+    began = world.now_ms(), healing._sweeps._clocks.monotonic_ms()
+    state = healing._sweeps.ledger.groups[3, 0]
+    walk = healing._sweeper.walk(GroupWalk(healing._cluster.view(), (3, 0), began, state, repairs=False))
+    next(walk)
+    world.devices[case.homes[0]].has_digests = True
+    case.upload_to(case.spares[:2])
+    case.leave_room_on(world.devices)
+    list(walk)
+    for _ in range(2):
+        case.compare()
     case.check()
 
 

@@ -37,9 +37,17 @@ def digests_of(
 def digests_by_group(
     device: DeviceByNumber, view: ClusterView, wanted: Mapping[GroupKey, Collection[int]]
 ) -> dict[GroupKey, HeldDigests]:
+    """As `known_digests`, without the groups for which a device is left out."""
+    found = known_digests(device, view, wanted)
+    return {key: held for key, held in found.items() if held.keys() >= set(wanted[key])}
+
+
+def known_digests(
+    device: DeviceByNumber, view: ClusterView, wanted: Mapping[GroupKey, Collection[int]]
+) -> dict[GroupKey, HeldDigests]:
     """Fetch the digests of several groups with one request to each device. `wanted`: the devices of each group.
 
-    Groups for which one of them is unknown are left out."""
+    Devices whose digests are unknown are left out."""
     groups: dict[int, set[int]] = defaultdict(set)
     for key, numbers in wanted.items():
         for number in numbers:
@@ -51,19 +59,18 @@ def digests_by_group(
 
     run_concurrently(partial(fetch, number) for number in groups)
     return {
-        key: {number: held[number][key[1]] for number in numbers}
+        key: {number: held[number][key[1]] for number in numbers if key[1] in held[number]}
         for key, numbers in wanted.items()
-        if all(key[1] in held[number] for number in numbers)
     }
 
 
-def devices_to_compare(view: ClusterView, key: GroupKey, *, is_handed_off: bool) -> list[int]:
-    """The reachable homes of a group. Also all other devices if the homes have no fragment to spare, or may not know
-    every blob."""
+def devices_to_compare(view: ClusterView, key: GroupKey, *, asks_all: bool) -> list[int]:
+    """The reachable homes of a group. Also all other devices with `asks_all`, or if the homes have no fragment to
+    spare."""
     homes = [number for number in view.all_homes(key) if number in view.up]
     spares = (len(_reachable_places(view, key, profile)) - profile.needed for profile in profiles_of(view, key))
     is_reduced = not view.up.issuperset(view.homes(key)) and not view.is_pending(key)
-    asks_all = is_handed_off or (is_reduced and 0 in spares)
+    asks_all = asks_all or (is_reduced and 0 in spares)
     return [*homes, *sorted(view.up.difference(homes))] if asks_all else homes
 
 

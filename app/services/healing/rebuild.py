@@ -19,6 +19,7 @@ from app.ports.storage import BlobName, DiskError, DiskPosition, GroupDigests, S
 from app.runtime.tasks import Throttle
 from app.services.healing import bulk
 from app.services.healing.digests import digests_by_group, profiles_of
+from app.services.healing.ledger import RedundancyReport
 from app.services.healing.moved_fragments import MovedFragments, is_new_home
 from app.services.healing.redundancy import (
     ClusterView,
@@ -33,7 +34,6 @@ from app.services.healing.redundancy import (
     query_device,
 )
 from app.services.healing.reserve import ReservingWriter, Target
-from app.services.healing.sweep import RedundancyReport
 from app.services.placement.fragments import reconstruct
 
 _WHOLE_PERCENT: Final = 99  # of a group's blobs; writes in progress make the counts of healthy devices differ

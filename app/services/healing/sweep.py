@@ -6,60 +6,43 @@ rebuilt is on its home device, and was verified there if the epoch moved it. See
 """
 
 import math
-from collections import Counter, OrderedDict
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
-from functools import cached_property, partial
-from typing import Final, NamedTuple
+from collections import OrderedDict
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
+from typing import Final
 
 from app.core import limits
 from app.core.errors import StoreError
 from app.core.model import BlobId
 from app.core.placement.cluster_map import (
     Profile,
-    RedundancyCounts,
     fragment_id,
     group_range,
     profile_number_of,
-)
-from app.core.placement.margins import (
-    NO_MARGIN,
-    Exposure,
-    Margin,
-    assumed_exposure,
-    assumed_margin,
-    combined,
-    dependence_of,
-    exposure_of,
-    margin_of,
-    smallest,
 )
 from app.core.placement.move_rule import MoveRule
 from app.ports.storage import BlobName
 from app.runtime.tasks import run_concurrently
 from app.services.healing.batches import RestorePlan, in_batches, plan_restore
+from app.services.healing.comparison import DigestComparer
 from app.services.healing.digests import (
     AgreeingBlobs,
-    HeldDigests,
-    agreeing_blobs,
-    devices_to_compare,
-    digests_by_group,
 )
-from app.services.healing.doubts import CONFIRMATION_MS, Doubts
-from app.services.healing.handed_off import depends_on_handoffs, may_hide_blobs
-from app.services.healing.incomplete import NO_SWEEP, IncompleteBlobs, LastSweep
+from app.services.healing.doubts import CONFIRMATION_MS
+from app.services.healing.group_walk import WRITE_SECONDS, GroupWalk, ProfileAndBlob, WalkResult
+from app.services.healing.handed_off import depends_on_handoffs
+from app.services.healing.incomplete import IncompleteBlobs, LastSweep
+from app.services.healing.ledger import GroupState, group_signature
 from app.services.healing.redundancy import (
     CLOCK_SKEW_MS_MAX,
     CRITICAL,
     FULL,
     LOST,
-    REDUCED,
     BlobBatch,
     ClusterView,
     DataDeps,
     FragmentLocations,
     FragmentPlace,
-    GroupKey,
     TimeDeps,
     every_fragment,
     find_blob,
@@ -71,377 +54,8 @@ from app.services.healing.redundancy import (
     walk_blobs,
 )
 from app.services.healing.repair import FragmentRepairer, RestorePlaces
-from app.services.placement.fragments import home_of
 
-_DIGEST_TRIES: Final = 4
-_PREFETCH_MS: Final = 5_000  # digests that were fetched together are used for this long
 _UNNAMED: Final = BlobName(b"", b"", b"")
-_WRITE_SECONDS: Final = 0.05  # about the time of a write to hard disks
-
-GroupSignature = tuple[object, ...]
-"""Everything that the counts of a group depend on, besides its blobs."""
-
-
-def group_signature(view: ClusterView, key: GroupKey) -> GroupSignature:
-    """A value that changes when the group must be compared again."""
-    homes, former = view.homes(key), view.former_homes(key)
-    asked = frozenset((*homes, *former))
-    if former:  # a group completes a new epoch only after every device was asked
-        asked = view.serving
-    # A reopened device, or a host at a new address, may be an outdated copy of the one that was compared.
-    up = {number: view.reopened.get(number) for number in asked & view.up}
-    return view.placement.current.epoch, homes, former, up, asked & view.serving, view.addresses
-
-
-@dataclass(slots=True)
-class GroupCounts:
-    """The number of blobs of a group, by (profile number, redundancy level). `unreadable` and `margins`: by profile
-    number, as in RedundancyCounts. `holders`: the devices on which those margins rely, including handoffs. `absent`:
-    former holders that were down. `exposures`: by profile number, also of blobs that are too young to count."""
-
-    blobs: dict[tuple[int, str], int] = field(default_factory=dict)
-    unreadable: Counter[int] = field(default_factory=Counter)
-    margins: dict[int, Margin | None] = field(default_factory=dict)
-    holders: set[int] = field(default_factory=set)
-    absent: set[int] = field(default_factory=set)
-    exposures: dict[int, Exposure | None] = field(default_factory=dict)
-
-    def add_exposure(self, profile: int, exposure: Exposure) -> None:
-        self.exposures[profile] = combined((exposure, self.exposures.get(profile)))
-
-    def add_margin(self, profile: int, margin: Margin) -> None:
-        self.margins[profile] = smallest((margin, self.margins.get(profile)))
-
-    def add(self, profile: int, level: str, count: int = 1) -> None:
-        self.blobs[profile, level] = self.blobs.get((profile, level), 0) + count
-
-    @property
-    def not_full(self) -> int:
-        """Blobs that are not full."""
-        return sum(count for (_, level), count in self.blobs.items() if level != FULL)
-
-    @property
-    def disks_survived(self) -> float:
-        """By the weakest blob that is not full."""
-        margin = smallest(self.margins.values())
-        return margin.disks if margin else math.inf
-
-    @property
-    def has_critical(self) -> bool:
-        """Whether a blob has no fragment to spare."""
-        return any(count > 0 for (_, level), count in self.blobs.items() if level == CRITICAL)
-
-
-class _Prefetched(NamedTuple):
-    """The digests for the next comparison of a group."""
-
-    signature: GroupSignature
-    until_ms: int
-    held: HeldDigests | None  # None if they are unknown
-
-
-@dataclass(slots=True)
-class GroupState:
-    """The state of a group at the node that leads it.
-
-    `since_ms`: when this process began to lead the group in the current epoch. `due_ms`: when to sweep it next. Both
-    by TimeDeps.monotonic_ms. `signature`: of the last comparison, None before the first. `has_work`: a blob can be
-    repaired or must be checked again. `is_complete`: the group is complete in the epoch of `signature`.
-    `recount_ms`: when blobs that were too young to count are old enough, in case repair is paused; 0 without any.
-    `lacks_fragments`: some are on no device, as opposed to misplaced. `is_verified`: see moved_fragments.py.
-    `moves_ms`: when a node last reported progress in moving many fragments. `is_urgent`: it has critical blobs, and no
-    repair was tried since they were counted; blobs that cannot be repaired must not hold up other groups.
-    `disks_survived`: of its weakest blob, under the same proviso.
-    `doubts`: about blobs with too few fragments. `uses_handoffs`: a blob depended on them, or a home has been full.
-    `awaited`: the homes without room, if only they keep it from being repaired; `awaited_ms`: since when."""
-
-    since_ms: int
-    epoch: int
-    signature: GroupSignature | None = None
-    counts: GroupCounts = field(default_factory=GroupCounts)
-    due_ms: int = 0
-    has_work: bool = False
-    is_complete: bool = False
-    recount_ms: int = 0
-    last_sweep: LastSweep = NO_SWEEP
-    lacks_fragments: bool = False
-    is_verified: bool = False
-    moves_ms: int = 0
-    is_urgent: bool = False
-    disks_survived: float = math.inf
-    awaited: frozenset[int] = frozenset()
-    awaited_ms: int = 0
-    doubts: Doubts = field(default_factory=Doubts)
-    prefetched: _Prefetched | None = None
-    uses_handoffs: bool = False
-
-    def asks_handoffs(self, view: ClusterView, key: GroupKey) -> bool:
-        """Whether the next comparison needs the digests of all devices. Neither a new leader nor the remaining homes
-        can tell what only the handoffs have."""
-        return self.uses_handoffs or view.is_handed_off(key) or self.signature != group_signature(view, key)
-
-    def has_digests(self, view: ClusterView, key: GroupKey, at_ms: int) -> bool:
-        """Whether `prefetched` is recent, and of the present devices."""
-        found = self.prefetched
-        return found is not None and at_ms < found.until_ms and found.signature == group_signature(view, key)
-
-
-class RedundancyReport:
-    """The redundancy of the blobs in all groups that this node leads."""
-
-    def __init__(self) -> None:
-        self.groups: dict[GroupKey, GroupState] = {}
-        self._signatures: dict[GroupKey, GroupSignature] = {}
-        self._view: ClusterView | None = None  # for which those are valid
-
-    def is_current(self, view: ClusterView, key: GroupKey) -> bool:
-        """Whether nothing has changed since the group was compared, besides its blobs."""
-        if view is not self._view:
-            self._follow(view)
-        signature = self._signatures.get(key)
-        if signature is None:
-            signature = self._signatures[key] = group_signature(view, key)
-        state = self.groups[key]
-        if state.signature is not signature and state.signature == signature:
-            state.signature = signature  # every group is tested each second, and to compare the values takes long
-        counts = state.counts
-        return state.signature is signature and counts.holders <= view.up and counts.absent.isdisjoint(view.up)
-
-    def _follow(self, view: ClusterView) -> None:
-        """Forget the signatures if what they depend on has changed."""
-        last = self._view
-        if last is None or last.placement is not view.placement or (last.up, last.reopened) != (view.up, view.reopened):
-            self._signatures = {}
-        self._view = view
-
-    def is_healthy(self, view: ClusterView, key: GroupKey) -> bool:
-        """Whether the group is known to need no work."""
-        return self.is_current(view, key) and not (self.groups[key].has_work or view.is_pending(key))
-
-    def note_progress(self, key: GroupKey, profile: int, before: str, after: str) -> None:
-        """Count a blob that was repaired outside a sweep. Only a sweep can remove the last blob of a level."""
-        state = self.groups.get(key)
-        if state is not None and state.counts.blobs.get((profile, before), 0) > 1:
-            state.counts.add(profile, before, -1)
-            state.counts.add(profile, after)
-
-    def recount(self, keys: Iterable[GroupKey], at_ms: int) -> None:
-        """Compare these groups again."""
-        for key in self.groups.keys() & keys:
-            self.groups[key].recount_ms = at_ms
-            self.groups[key].prefetched = None
-
-    def set_verified(self, keys: Iterable[GroupKey], *, is_verified: bool) -> None:
-        """See GroupState."""
-        for key in self.groups.keys() & keys:
-            self.groups[key].is_verified = is_verified
-
-    def set_led_groups(self, view: ClusterView, keys: Collection[GroupKey], at_ms: int) -> None:
-        """Drop groups that this node no longer leads, add new ones, and start groups again after a change of epoch."""
-        epoch = view.placement.current.epoch
-        led = set(keys)
-        for key in [key for key in self.groups if key not in led]:
-            del self.groups[key]
-        for key in keys:
-            state = self.groups.get(key)
-            if state is None or state.epoch != epoch:
-                counts = GroupCounts() if state is None else state.counts
-                self.groups[key] = GroupState(at_ms, epoch, counts=counts)
-            self.groups[key].uses_handoffs |= view.is_handed_off(key)
-
-    def mark_empty_compared(self, view: ClusterView, at_ms: int) -> None:
-        """Mark groups of an empty cluster as compared, except those that have to complete a new epoch."""
-        for key, state in self.groups.items():
-            if state.signature is None and not view.is_pending(key):
-                state.signature = group_signature(view, key)
-                state.due_ms = at_ms + limits.HEAL_SWEEP_SECONDS * 1000
-
-    def schedule_retry(self, key: GroupKey | None, at_ms: int) -> None:
-        """Sweep a group again after HEAL_RETRY_SECONDS, because a blob could not be repaired. No effect for groups that
-        this node does not lead."""
-        state = self.groups.get(key) if key is not None else None
-        if state is not None:
-            state.has_work, state.due_ms = True, at_ms + limits.HEAL_RETRY_SECONDS * 1000
-            state.lacks_fragments, state.awaited = True, frozenset()
-
-    @property
-    def not_full(self) -> int:
-        """The number of blobs that were not full when their group was swept last."""
-        return sum(state.counts.not_full for state in self.groups.values() if state.counts.blobs)
-
-    def reports(
-        self,
-        view: ClusterView,
-        damaged: Mapping[BlobId, str],
-        young: Mapping[BlobId, tuple[str, Exposure]],
-        verified_ms: int,
-    ) -> dict[str, RedundancyCounts]:
-        """Counts by profile number, as text, for heartbeats. `damaged`: levels of blobs that sweeps count as full
-        although a fragment is damaged; every node that found one counts it. `young`: levels and margins of incomplete
-        blobs that sweeps do not count yet."""
-        unswept: dict[int, int] = {}
-        for key in self.groups:
-            if not self.is_current(view, key) or self.groups[key].doubts.is_open:
-                unswept[key[0]] = unswept.get(key[0], 0) + 1
-        uncounted = GroupCounts()
-        known = dict(young)
-        assumed = {n: assumed_margin(view.placement, one, reduced=True) for n, one in view.placement.profiles.items()}
-        exposures = {margin: assumed_exposure(view.placement, margin) for margin in (NO_MARGIN, *assumed.values())}
-        for blob_id, level in damaged.items():
-            margin = assumed.get(profile_number_of(blob_id), NO_MARGIN) if level == REDUCED else NO_MARGIN
-            known[blob_id] = level, exposures[margin]
-        for (profile, level, exposure), count in Counter(
-            (profile_number_of(one), *known[one]) for one in known
-        ).items():
-            uncounted.add(profile, level, count)
-            uncounted.add_margin(profile, exposure.margin)
-            if level != LOST:
-                uncounted.add_exposure(profile, exposure)
-        groups = [uncounted, *(state.counts for state in self.groups.values() if state.counts.exposures)]
-        return {
-            str(number): replace(
-                self._report(number, uncounted, unswept.get(profile.width, 0), verified_ms),
-                dependence=dependence_of(combined(one.exposures.get(number) for one in groups), view.serving - view.up),
-            )
-            for number, profile in view.placement.profiles.items()
-        }
-
-    def _report(self, profile: int, uncounted: GroupCounts, unswept: int, verified_ms: int) -> RedundancyCounts:
-        groups = [state.counts for state in self.groups.values()]
-        totals = _totals(groups)
-        # A blob repaired before it was counted makes a sum one too small, until the sweep of its group ends.
-        full, reduced, critical, lost = (
-            max(0, totals[profile, level]) + uncounted.blobs.get((profile, level), 0)
-            for level in (FULL, REDUCED, CRITICAL, LOST)
-        )
-        margin = smallest(counts.margins.get(profile) for counts in (*groups, uncounted)) or (None, None, None)
-        unreadable = sum(counts.unreadable[profile] for counts in groups if counts.unreadable)
-        return RedundancyCounts(full, reduced, critical, lost, unswept, verified_ms, unreadable, *margin)
-
-
-def _totals(groups: Iterable[GroupCounts]) -> Counter[tuple[int, str]]:
-    totals = Counter[tuple[int, str]]()
-    for counts in groups:
-        for kind, count in counts.blobs.items():
-            totals[kind] += count
-    return totals
-
-
-ProfileAndBlob = tuple[Profile, FragmentLocations]
-
-
-@dataclass(slots=True)
-class WalkResult:
-    """The result of a walk so far. `has_work`: a later walk may repair more. `is_complete`: nothing found so far
-    keeps the group from being complete. `has_young`: a blob is to be counted again soon. `has_loss`: an
-    unreadable blob may be needed. `awaited`: homes that have no room; they do not count as `has_work`.
-    `uses_handoffs`: as in GroupState."""
-
-    counts: GroupCounts = field(default_factory=GroupCounts)
-    doubts: Doubts = field(default_factory=Doubts)
-    awaited: set[int] = field(default_factory=set)
-    uses_handoffs: bool = False
-    has_loss: bool = False
-    has_young: bool = False
-    lacks_fragments: bool = False
-    has_work: bool = False
-    is_complete: bool = True
-
-
-@dataclass(frozen=True)
-class GroupWalk:
-    """The parameters of one walk over a group. `began`: its start by the wall clock and by TimeDeps.monotonic_ms.
-    `repairs`: blobs are repaired, not only counted. `immediate`: fragments that other nodes are about to move home are
-    not waited for. `handoffs`: further devices to list, which the comparison of digests adds."""
-
-    view: ClusterView
-    key: GroupKey
-    began: tuple[int, int]
-    state: GroupState
-    repairs: bool
-    immediate: bool = False
-    handoffs: set[int] = field(default_factory=set)
-
-    @property
-    def date_ms(self) -> int:
-        return self.began[0]
-
-    @property
-    def at_ms(self) -> int:
-        return self.began[1]
-
-    @cached_property
-    def homes(self) -> tuple[int, ...]:
-        return self.view.homes(self.key)
-
-    @cached_property
-    def former_homes(self) -> tuple[int, ...]:
-        return self.view.former_homes(self.key)
-
-    def devices_to_ask(self) -> list[int]:
-        """Devices whose lists are compared: home devices, `handoffs`, and former homes while the group moves. A
-        repairing walk of a moving group asks all devices, since the last fragments of a blob may be on any handoff.
-
-        Home devices come last, so that a fragment that moves home meanwhile is found on one of the two.
-        """
-        near = [n for n in self.view.all_homes(self.key) if n in self.view.up]
-        far = self.view.up if self.repairs and self.is_moving() else self.handoffs
-        return sorted(far.difference(near)) + near[::-1]
-
-    def is_stray(self, profile: Profile, blob: FragmentLocations) -> bool:
-        """Whether only handoffs have a blob, and too little of it to be read. Earlier releases left such fragments of
-        deleted blobs. The census finds the objects that are really lost."""
-        if self.is_moving() or blob.distinct_fragments >= profile.needed:
-            return False
-        return all(numbers.isdisjoint(self.homes) for numbers in blob.where.values())
-
-    def is_moving(self) -> bool:
-        """Whether the group is moving from former home devices."""
-        return bool(self.former_homes)
-
-    def has_left_behind(self, blob: FragmentLocations) -> bool:
-        """Whether a fragment is on its former home, and not on its present one."""
-        return self.is_moving() and any(
-            home_of(self.former_homes, index) in numbers and home_of(self.homes, index) not in numbers
-            for index, numbers in blob.where.items()
-        )
-
-    def has_devices_down(self) -> bool:
-        """Whether a device of the cluster is down. A blob that has fragments only there would be overlooked."""
-        return not self.view.serving <= self.view.up
-
-    def awaits_hosts(self, profile: Profile, blob: FragmentLocations) -> bool:
-        """Whether hosts that have sent no heartbeat yet, as in the start of a cluster, would make a blob readable."""
-        if self.at_ms >= self.state.since_ms + limits.HEAL_EPOCH_SETTLE_SECONDS * 1000:
-            return False
-        devices = self.view.placement.devices
-        unheard = {n for n in self.view.serving.intersection(self.homes) if devices[n].node_id not in self.view.health}
-        awaited = sum(home in unheard and not blob.where.get(i) for i, home in fragment_homes(profile, self.homes))
-        return blob.distinct_fragments + awaited >= profile.needed
-
-    def is_waiting_for_moves(self) -> bool:
-        """Whether fragments on former home devices and handoff devices are still left to their nodes, which move
-        them."""
-        until_ms = max(self.state.since_ms, self.state.moves_ms) + limits.HEAL_PUSH_WAIT_SECONDS * 1000
-        return not self.immediate and self.view.is_pending(self.key) and self.at_ms < until_ms
-
-    def margin_of(self, profile: Profile, blob: FragmentLocations) -> Margin:
-        return margin_of(self.view.placement, profile, blob.where, self.homes)
-
-    def exposure_of(self, profile: Profile, blob: FragmentLocations) -> Exposure:
-        return exposure_of(self.view.placement, profile, blob.where, self.homes, self.view.up)
-
-    def is_scarce(self, profile: Profile, blob: FragmentLocations) -> bool:
-        """Whether one failure could lose the fragments that were found, but not those at the homes that are up."""
-        if blob.distinct_fragments <= profile.needed:
-            return True
-        reachable = {index: (home,) for index, home in fragment_homes(profile, self.homes) if home in self.view.up}
-        expected = margin_of(self.view.placement, profile, reachable).at_most(Margin(1, 1, 1))
-        return not self.margin_of(profile, blob).covers(expected)
-
-    def verifies_moves(self) -> bool:
-        """Whether this walk must read the fragments that have a new home."""
-        return self.repairs and self.is_moving() and not self.state.is_verified
 
 
 class GroupSweeper:
@@ -456,7 +70,7 @@ class GroupSweeper:
         self.has_room = repairer.has_room
         self._incomplete = incomplete
         self._pause = clocks.pause
-        self._monotonic_ms = clocks.monotonic_ms
+        self.comparer = DigestComparer(data.device, clocks)
         self._verified: OrderedDict[tuple[int, BlobId, FragmentPlace], None] = OrderedDict()
         self._discarded: OrderedDict[BlobId, None] = OrderedDict()
 
@@ -474,7 +88,7 @@ class GroupSweeper:
         counts change as blobs are repaired."""
         found = WalkResult(is_complete=not walk.has_devices_down())
         span = group_range(walk.key[1], walk.view.placement.groups)
-        agreeing = self._compare_digests(walk, found)
+        agreeing = self.comparer.compare(walk, found)
         for blobs in agreeing or ():
             self._count_agreeing(walk, blobs, found)
         for batch in walk_blobs(self._data.device, walk.devices_to_ask(), span) if agreeing is None else ():
@@ -499,7 +113,8 @@ class GroupSweeper:
         is_untried = not walk.repairs or bool(awaited)
         state.is_urgent = is_untried and found.counts.has_critical
         state.disks_survived = found.counts.disks_survived if is_untried else math.inf
-        state.uses_handoffs = found.uses_handoffs or walk.view.is_handed_off(walk.key)
+        was_handed_off = walk.view.is_handed_off(walk.key) or state.handed_off_ms >= walk.at_ms
+        state.uses_handoffs = found.uses_handoffs or was_handed_off
         state.last_sweep = LastSweep(walk.date_ms, found.has_young)
         state.recount_ms = walk.at_ms + limits.HEAL_WRITE_IN_PROGRESS_SECONDS * 1000 if found.has_young else 0
         state.doubts, state.prefetched = found.doubts, None  # digests from before a repair are outdated
@@ -507,55 +122,6 @@ class GroupSweeper:
             state.recount_ms = walk.at_ms + CONFIRMATION_MS
         again_s = limits.HEAL_RETRY_SECONDS if walk.repairs and found.has_work else limits.HEAL_SWEEP_SECONDS
         state.due_ms = walk.at_ms + (0 if found.has_work and not walk.repairs else again_s * 1000)
-
-    def prefetch(self, view: ClusterView, groups: Mapping[GroupKey, GroupState]) -> None:
-        """Fetch the digests for the next comparison of these groups, with one request to each device."""
-        asked = {
-            key: devices_to_compare(view, key, is_handed_off=state.asks_handoffs(view, key))
-            for key, state in groups.items()
-        }
-        found = digests_by_group(self._data.device, view, asked)
-        until_ms = self._monotonic_ms() + _PREFETCH_MS
-        for key, state in groups.items():
-            state.prefetched = _Prefetched(group_signature(view, key), until_ms, found.get(key))
-
-    def _compare_digests(self, walk: GroupWalk, found: WalkResult) -> list[AgreeingBlobs] | None:
-        """None if the group must be listed. Digests also differ during each write, so those of a large group are
-        compared several times, unless it is known to need repair."""
-        view, key, state = walk.view, walk.key, walk.state
-        if walk.verifies_moves():
-            return None
-        is_handed_off = view.is_handed_off(key)
-        numbers = devices_to_compare(view, key, is_handed_off=is_handed_off)
-        known = state.prefetched.held if state.prefetched and not walk.repairs else None
-        if walk.repairs and walk.is_moving():
-            numbers = walk.devices_to_ask()
-        elif not is_handed_off and state.asks_handoffs(view, key):
-            known = self._digests(walk, devices_to_compare(view, key, is_handed_off=True), known)
-            found.uses_handoffs = known is None  # so that they are asked again
-            if known is not None and may_hide_blobs(self._data.device, view, key, known):
-                walk.handoffs.update(number for number in known if known[number])
-                return None
-        for _ in range(_DIGEST_TRIES):
-            held, known = self._digests(walk, numbers, known), None
-            if is_handed_off:
-                walk.handoffs.update(number for number in numbers if held is None or held[number])
-            if held is None:
-                return None
-            agreeing = agreeing_blobs(view, key, held, is_handed_off=is_handed_off)
-            is_large = any(one.count > limits.HEAL_PAGE_NAMES for each in held.values() for one in each.values())
-            reachable = view.up.intersection(walk.homes)
-            is_explained = not state.counts.not_full or len(reachable) < len(set(walk.homes))
-            if agreeing is not None or not (is_large and is_explained and all(held[home] for home in reachable)):
-                return agreeing
-            self._pause(_WRITE_SECONDS)
-        return None
-
-    def _digests(self, walk: GroupWalk, numbers: Sequence[int], known: HeldDigests | None) -> HeldDigests | None:
-        """Those of these devices; None if one is unknown. `known` can lack some, for example since a home is full."""
-        if known is not None and known.keys() >= set(numbers):
-            return {number: known[number] for number in numbers}
-        return digests_by_group(self._data.device, walk.view, {walk.key: numbers}).get(walk.key)
 
     def _count_agreeing(self, walk: GroupWalk, blobs: AgreeingBlobs, found: WalkResult) -> None:
         """Count them as a listing would. They are readable, so their names do not matter."""
@@ -666,7 +232,7 @@ class GroupSweeper:
     def _add_young_margins(self, walk: GroupWalk, young: Sequence[ProfileAndBlob], found: WalkResult) -> None:
         """Devices are listed one after another, so a blob that was written meanwhile is missing from some lists."""
         if scarce := _scarce(walk, [blob for _, blob in young]):
-            self._pause(_WRITE_SECONDS)
+            self._pause(WRITE_SECONDS)
             for number in walk.devices_to_ask():
                 query_device(self._data.device, number, every_fragment(scarce, walk.key[0]))
         has_failed = not walk.view.up.issuperset(walk.former_homes)  # otherwise the write is probably just slow

@@ -12,20 +12,15 @@ from app.core.placement.cluster_map import (
     REBALANCE,
     Placement,
 )
+from app.services.healing.group_walk import GroupWalk
+from app.services.healing.ledger import GroupSignature, GroupState, RedundancyReport, group_signature
 from app.services.healing.redundancy import (
     ClusterDeps,
     ClusterView,
     GroupKey,
     TimeDeps,
 )
-from app.services.healing.sweep import (
-    GroupSignature,
-    GroupState,
-    GroupSweeper,
-    GroupWalk,
-    RedundancyReport,
-    group_signature,
-)
+from app.services.healing.sweep import GroupSweeper
 
 _PAUSE_MS_PER_BLOB: Final = 1  # between walks that find no room; several times what a walk takes
 
@@ -130,7 +125,7 @@ class SweepQueue:
             else:
                 state = self.ledger.groups[key]
                 if not repairs and not state.has_digests(view, key, at_ms):
-                    self._sweeper.prefetch(view, _due_for_comparison(view, self.ledger, at_ms))
+                    self._sweeper.comparer.prefetch(view, _due_for_comparison(view, self.ledger, at_ms))
                 date_ms = self._clocks.sources.now_ms()
                 steps = self._sweeper.walk(GroupWalk(view, key, (date_ms, at_ms), state, repairs))
                 walk = _RunningWalk(key, group_signature(view, key), steps)

@@ -16,7 +16,7 @@ from app.core.placement.cluster_map import blob_id_for, erasure_coded_profile, f
 from app.core.placement.margins import margin_of
 from app.ports.storage import BlobName
 from app.services.context import ClockAndIds
-from app.services.healing import sweep, sweep_queue
+from app.services.healing import group_walk, sweep_queue
 from app.services.healing.redundancy import ClusterDeps, DataDeps, TimeDeps
 from app.services.healing.scheduler import HealingDefaults, HealingScheduler
 from roles.storage.node_devices import run_without_pause
@@ -112,7 +112,7 @@ def test_small_fragments_take_a_few_calls_for_each_batch(profile, blobs):
 
 def test_blobs_that_lack_the_same_fragment_are_judged_together_and_all_counted(monkeypatch):
     node, margins = Node(), []
-    for module in (sweep.__name__, margin_of.__module__):
+    for module in (group_walk.__name__, margin_of.__module__):
         monkeypatch.setattr(f"{module}.margin_of", lambda *given: margins.append(given) or margin_of(*given))
     node.write([100] * 300)
     node.devices[2].store.delete_many([fragment_id(blob_id, 1) for blob_id in sorted(node.expected)[:7]])
