@@ -90,6 +90,7 @@ class SpaceWorld(ChangingWorld):
     def __init__(self, seed, kind, hosts, profile=None, zones=1, groups=32):
         self.kind, self.zones, self.groups, self._plan = kind, zones, groups, (hosts, profile)
         self._uploads, self._reports, self.log = 0, {}, []
+        self.unlisted = set()  # devices that their host no longer has, and omits from its reports
         self.commands_of_operator = CommandSubmitter(
             SimpleNamespace(state=lambda: self.state, submit=self.command),
             ClockAndIds(self.now_ms, self.fresh_id),
@@ -186,7 +187,8 @@ class SpaceWorld(ChangingWorld):
         self.hear()
         for node_id, member in self.members.items():
             if member.up:
-                own = tuple(self._device_report(n) for n, one in self.truth.devices.items() if one.node_id == node_id)
+                numbers = [n for n, one in self.truth.devices.items() if one.node_id == node_id]
+                own = tuple(self._device_report(n) for n in numbers if n not in self.unlisted)
                 ledger, work, epoch = member.healing.ledger(), member.healing.work(), self.truth.current.epoch
                 found = tuple(member.healing.conditions("" if self.is_server else node_id))
                 address = self.truth.nodes[node_id].address if node_id in self.truth.nodes else ADDRESS

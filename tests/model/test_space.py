@@ -5,6 +5,8 @@ import pytest
 from app.core.cluster.commands import SetDeviceState
 from app.core.health import codes
 from app.core.placement.cluster_map import OUT, STANDARD, erasure_coded_profile
+from app.services.cluster.catch_up import compared_counts, down_devices
+from app.services.cluster.last_copies import risk_of_loss
 from tests.model import space, space_count
 from tests.model.space_operator import restore_health
 from tests.model.space_world import FRAGMENT_BYTES, NODES, OUT_AFTER_S, SERVER, SpaceWorld, small_chunks
@@ -157,3 +159,19 @@ def test_verification_has_a_rate_long_after_an_error():
         healing._rebalance_throttle.spend(100 * FRAGMENT_BYTES)
         world.tick(10)
     assert healing.work()[1].bytes_per_s > 0
+
+
+def test_groups_are_compared_without_a_disk_that_its_host_no_longer_reports():
+    """`zapfs node replace-disk` waits for that, after the new disk has taken the path of the old one."""
+    world = filled(50)
+    old = world.inside("node-1")[0]
+    world.dead.add(old)
+    world.unlisted.add(old)
+    cluster = world.members["node-1"].healing._cluster
+    object.__setattr__(cluster, "own", lambda own=cluster.own: own() - world.unlisted)
+    world.wait(60)
+    world.settle()
+    assert down_devices(world.truth, world.health()) == {old}
+    for profile in world.truth.profiles_in_use():
+        assert compared_counts(world.truth, world.health(), profile) is not None
+    assert not risk_of_loss(world.truth, world.health(), [world.truth.devices[old]])

@@ -19,7 +19,6 @@ from app.core.placement.cluster_map import (
 )
 from app.core.placement.group_assignment import disk_losses_survived, host_losses_survived
 from app.core.placement.zones import zone_losses_survived
-from app.ports.storage import DEVICE_DOWN
 from app.services.cluster.last_copies import Health, working_devices
 
 SETTLE_SECONDS: Final = limits.HEAL_WRITE_IN_PROGRESS_SECONDS + limits.HEAL_RETRY_SECONDS
@@ -115,11 +114,9 @@ class RestartWait:
 
 def down_devices(placement: Placement, health: Health) -> set[int]:
     """The devices in service that a comparison would not ask now."""
-    up = {name: node for name, node in health.items() if node.up}
-    reports = (device for node in up.values() if node.report for device in node.report.devices)
-    failed = {device.number for device in reports if device.status == DEVICE_DOWN}
+    unreported = {name for name, node in health.items() if node.up and node.report is None}
     serving = (device for device in placement.devices.values() if device.state in (IN, DRAINING))
-    return {device.number for device in serving if device.node_id not in up or device.number in failed}
+    return {device.number for device in serving if device.node_id not in unreported} - working_devices(health)
 
 
 def compared_counts(placement: Placement, health: Health, profile: Profile) -> list[RedundancyCounts] | None:

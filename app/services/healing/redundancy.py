@@ -55,8 +55,8 @@ class ClusterView:
 
     @cached_property
     def up(self) -> frozenset[int]:
-        """Devices that requests are sent to: part of the cluster, on a node that is up, and not reported as down.
-        Failing devices are included, since they can often still be read."""
+        """Devices that requests are sent to: part of the cluster, on a node that is up, and neither reported as down
+        nor omitted from the report. Failing devices are included, since they can often still be read."""
         return frozenset(number for number in self.serving if self._is_up(number))
 
     @cached_property
@@ -98,8 +98,12 @@ class ClusterView:
         health = self.health.get(self.placement.devices[number].node_id)
         # This process reaches the devices of its own node, also when the managers do not reach the node.
         up = number in self.own or (health is not None and health.up)
-        reported = health.report.devices if health is not None and health.report is not None else ()
-        return up and all(each.status != DEVICE_DOWN for each in reported if each.number == number)
+        if not up or health is None or health.report is None:
+            return up
+        for each in health.report.devices:
+            if each.number == number:
+                return each.status != DEVICE_DOWN
+        return number in self.own  # otherwise its host no longer has it, as during `zapfs node replace-disk`
 
     def is_cluster_empty(self) -> bool:
         """Whether every device of the cluster is up and reports no fragments, as in a new cluster."""
