@@ -32,7 +32,7 @@ from app.core.placement.cluster_map import (
     NodeReport,
     blob_id_of,
 )
-from app.core.placement.local_disks import NODE_ID, profile_for_disks
+from app.core.placement.local_disks import NODE_ID
 from app.ports.storage import DEVICE_DOWN, DEVICE_UP, ChunkStoreStats, DeviceHealth, PreparedDisk
 from app.services.cluster.admin import ClusterStatus
 from app.services.cluster.changes import ClusterChanges
@@ -106,8 +106,6 @@ class SpaceWorld(ChangingWorld):
         hosts, profile = self._plan
         self.registry = HeartbeatRegistry(self.now_ms, lambda: self.now_s, lambda: self.truth)
         self.command(RaiseFormats("", FORMATS))
-        default = profile_for_disks(len(hosts[0])).needed if self.is_server else 4 if len(hosts) > 5 else 1
-        self.chunk_bytes = FRAGMENT_BYTES * (profile.needed if profile else default)
         if profile:
             self.command(PutProfile("", profile))
         if self.is_server:
@@ -115,6 +113,8 @@ class SpaceWorld(ChangingWorld):
             self.server_changes().add([self.disks.mount(size, later=n) for n, size in enumerate(hosts[0])])
         else:
             self.set_state(IN, *[number for sizes in hosts for number in self.join(sizes)])
+        # No fragment may exceed the CHUNK_BYTES_MAX of `small_chunks`, and the default profile depends on the zones.
+        self.chunk_bytes = FRAGMENT_BYTES * self.truth.profile_for(STANDARD).needed
 
     def start_manager(self):
         """The process that marks devices out and computes the status; also as after an election."""
