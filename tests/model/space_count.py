@@ -9,18 +9,20 @@ from app.core.placement.cluster_map import IN, STANDARD, blob_id_of, fragment_in
 from app.services.cluster.machines.status import MachineStatus
 from app.services.cluster.machines.view import MachinesView
 from app.services.cluster.stop_check import StopCheck
+from app.services.healing.redundancy import is_write_in_progress
 from tests.model.healing_margins import check_at_least, failures_survived, survived_at_home, weaker
 
 OVERSTATEMENT_MAX = 1.05
 
 
-def holdings(world):
+def holdings(world, without=()):
     """For the objects that are readable now, each distinct pair of a profile and (fragment index, device) places."""
     places = {}
     for number, device in world.devices.items():
         for fragment in device.held_by_id if world.counts(device) and world.answers(number) else ():
             places.setdefault(blob_id_of(fragment), set()).add((fragment_index(fragment), number))
-    found = {(blob.profile, frozenset(places.get(blob_id, ()))) for blob_id, blob in world.live.items()}
+    blobs = ((blob_id, blob) for blob_id, blob in world.live.items() if blob_id not in without)
+    found = {(blob.profile, frozenset(places.get(blob_id, ()))) for blob_id, blob in blobs}
     return {(profile, each) for profile, each in found if _is_readable(profile, each)}, len(found)
 
 
@@ -71,13 +73,21 @@ def stop_obstacles(world, *hosts):
     return StopCheck(world.state, health, {}, {name for name, node in health.items() if node.up}).obstacles(hosts)
 
 
+def _unchecked_reports(world):
+    """New blobs that still wait in a repair queue. The model fills all disks within one run of those queues, and the
+    manual allows the status this delay. `ok-to-stop` gets no such allowance."""
+    waiting = (blob_id for member in world.members.values() for blob_id in member.suspects.blobs)
+    return {blob_id for blob_id in waiting if is_write_in_progress(blob_id, world.now_ms())}
+
+
 def check_what_may_fail(world):
     """The status, `node list` and `ok-to-stop`."""
     held, kinds = holdings(world)
     shown, zones = world.status.redundancy(), 0 if world.is_server else world.status.zones()["may_fail"]["data_reads"]
     claimed = shown["data_hosts_may_fail"], shown["devices_may_fail"], zones or 0
     assert len(held) == kinds or not any(claimed), f"objects are unreadable, but {claimed} may fail"
-    for profile, places in held:
+    unchecked = _unchecked_reports(world)
+    for profile, places in holdings(world, unchecked)[0] if unchecked else held:
         check_at_least(failures_survived(world.truth, profile, places), claimed, "contrary to the status, a blob")
     running = [] if world.is_server else [name for name in world.truth.nodes if world.members[name].up]
     pairs = list(combinations(running, 2))
