@@ -90,6 +90,7 @@ class ConsistencyCheck:
         self._store = store
         self._chunks = chunks
         self._sources = sources
+        self._began_ms = sources.now_ms()
         self._progress = progress
         self._tiers = tiers or TierCheck(store, {}, None)
         self._state = state
@@ -212,9 +213,12 @@ class ConsistencyCheck:
                 self._suspect(Suspect(version=VersionAddress.of(holder.version)))
 
     def _holders(self) -> Iterator[DataHolder]:
+        """Without those that were written during the check, which would never end while clients write faster than it
+        reads. A date in the future is no such evidence."""
         after: HolderCursor | None = None
         while page := self._store.holders_walk(after, limits.SWEEP_ROWS):
-            yield from page
+            during = range(self._began_ms + 1, self._sources.now_ms() + 1)
+            yield from (one for one in page if created_ms_of(one.version.ref_id) not in during)
             after = page[-1].cursor
 
     def _check_snapshots(self) -> None:

@@ -24,4 +24,5 @@ def test_no_acknowledged_write_is_lost_if_the_writer_is_isolated_or_stays_off_af
 
 @pytest.mark.outside_gate
 def test_any_two_members_restart_the_database_and_lose_nothing():
-    survives("absent-follower-1", "away-and-reset", "shutdown-without-last", "cut-during-copy", "cut-during-gc")
+    # The first fault ends with `zapfs fsck`, whose time grows with the objects that the clients have written so far.
+    survives("cut-during-gc", "absent-follower-1", "away-and-reset", "shutdown-without-last", "cut-during-copy")

@@ -22,6 +22,7 @@ NEXT = re.compile(rb"<NextContinuationToken>([^<]+)<")
 
 
 COLLECTED_SECONDS_MAX = 30.0
+_FSCK_SECONDS_MAX = 420
 SCRUBBED_SECONDS_MAX = 120.0
 SCRUB_BYTES_PER_S = 1 << 30
 CHUNKS_OF_AN_ATTEMPT = 2
@@ -105,8 +106,9 @@ def scrubbed(cluster: ClusterUnderTest) -> dict[int, int]:
 
 
 def readable(cluster: ClusterUnderTest) -> None:
-    """Check that `zapfs fsck` can read every object."""
-    done = cluster.zapfs("fsck", "--config", str(cluster.member(cluster.names(GATEWAY)[0]).config))
+    """Check that `zapfs fsck` can read every object. It makes two queries for each, and clients may be writing."""
+    config = cluster.member(cluster.names(GATEWAY)[0]).config
+    done = cluster.zapfs("fsck", "--config", str(config), seconds=_FSCK_SECONDS_MAX)
     if done.returncode != 0:
         raise Violation(f"fsck: {done.stdout}{done.stderr}")
 

@@ -233,11 +233,11 @@ class ClusterUnderTest:
                 refused = error
         raise refused
 
-    def zapfs(self, *arguments: str) -> "subprocess.CompletedProcess[str]":
+    def zapfs(self, *arguments: str, seconds: float = 120) -> "subprocess.CompletedProcess[str]":
         """Run `zapfs ...` to its end, both outputs as text."""
         command = [sys.executable, "-m", "app.cli", *arguments]
         return subprocess.run(
-            command, cwd=ROOT, env=clean_environment(), capture_output=True, text=True, timeout=120, check=False
+            command, cwd=ROOT, env=clean_environment(), capture_output=True, text=True, timeout=seconds, check=False
         )
 
     def status(self) -> dict[str, Any]:

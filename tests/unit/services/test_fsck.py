@@ -4,6 +4,7 @@ import hashlib
 import sqlite3
 from collections.abc import Iterator
 from dataclasses import replace
+from itertools import chain, repeat
 from pathlib import Path
 
 import pytest
@@ -131,3 +132,14 @@ def test_wrong_usage_is_a_finding_only_while_nothing_is_written(checked: Checked
     report = ConsistencyCheck(checked.store, MemoryStore(), ClockAndIds(lambda: 10, new_id), lines.append).run()
     assert [finding.kind for finding in report.findings] == ([] if is_written else ["inconsistent"])
     assert ("the usage of bucket bucket was not checked, because it kept changing" in lines) == is_written
+
+
+def test_only_objects_that_were_written_during_the_check_are_left_out(checked: Checked) -> None:
+    for written_ms in (999, 1000, 1001, 2000, 2001):
+        key, ref_id = b"%d" % written_ms, written_ms.to_bytes(6) + new_id()[6:]
+        one = version(key, ref_id, written_ms)._replace(version_id=new_id(), attributes=SEALED)
+        stored = stored_size(written_ms)
+        checked.store.commit(inline(key)._replace(version=one, content=Content(ref_id, stored, bytes(stored))))
+    clock = chain([1000], repeat(2000))
+    report = ConsistencyCheck(checked.store, MemoryStore(), ClockAndIds(clock.__next__, new_id), print).run()
+    assert (report.objects, report.object_bytes, report.findings) == (3, 999 + 1000 + 2001, [])
