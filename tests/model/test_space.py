@@ -49,7 +49,7 @@ def test_statements_of_the_status_hold_and_its_steps_restore_health(seed):
 
 
 def test_move_that_waits_for_room_is_reported_and_verifies_no_copy_again():
-    space.run(456)
+    space.run(1379)
 
 
 def test_uploads_continue_while_a_machine_of_a_well_filled_cluster_is_down_for_long():
