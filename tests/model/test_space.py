@@ -52,6 +52,10 @@ def test_move_that_waits_for_room_is_reported_and_verifies_no_copy_again():
     space.run(1379)
 
 
+def test_new_chunk_on_handoffs_lowers_the_margin_although_its_leader_has_restarted():
+    space.run(1560)
+
+
 def test_uploads_continue_while_a_machine_of_a_well_filled_cluster_is_down_for_long():
     world = filled(75)
     lose_for_long(world, "node-2")

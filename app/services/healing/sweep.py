@@ -253,7 +253,10 @@ class GroupSweeper:
         for profile, (blob, *_) in _alike(walk, young):
             is_written = blob.distinct_fragments >= (profile.needed if may_miss_some else profile.quorum)
             if is_written and not is_full(profile, walk.homes, blob):
-                found.counts.add_exposure(profile.number, walk.exposure_of(profile, blob))
+                exposure = walk.exposure_of(profile, blob)
+                found.counts.add_exposure(profile.number, exposure)
+                if blob.distinct_fragments == profile.width:  # its write has ended, partly on handoffs
+                    found.counts.add_margin(profile.number, exposure.margin)
 
     def _mark_garbage(self, short: Sequence[ProfileAndBlob], found: WalkResult) -> None:
         """A deletion leaves fragments on a device that is down or being rebuilt. These are no loss. After the first
