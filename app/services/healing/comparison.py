@@ -71,7 +71,7 @@ class DigestComparer:
         return bool(check.to_list)
 
     def _fetch(self, walk: GroupWalk, numbers: Sequence[int], known: Prefetched | None) -> Prefetched:
-        """`known` is used if all these devices were asked for it. It can lack some, for example since a home is
+        """Reuse `known` if all these devices were asked for it. It can lack some, for example since a home is
         full."""
         if known is not None and known.asked.issuperset(numbers):
             return known

@@ -20,8 +20,8 @@ from app.services.healing.redundancy import (
 
 
 class HandoffCheck(NamedTuple):
-    """`to_list`: the handoffs to list with the homes; empty if no blob depends on them. `is_partial`: a device that
-    is up did not respond, so its blobs are unknown."""
+    """The result of `check_handoffs`. `to_list`: the handoffs to list with the homes; empty if no blob depends on them.
+    `is_partial`: a device that is up did not respond, so its blobs are unknown."""
 
     to_list: list[int]
     is_partial: bool = False
