@@ -71,7 +71,7 @@ class Converting(Cluster):
     def view(self):
         placement = self.env.placement
         report = NodeReport("", "file", 0, placement.current.epoch, ledger={"1": self.counts})
-        report = replace(report, devices=(DeviceReport(1, "up", 1000, 300, 0),))
+        report = replace(report, devices=tuple(DeviceReport(n, "up", 1000, 300, 0) for n in placement.devices))
         health = {name: NodeHealth(name, name not in self.down, 0, report) for name in placement.nodes}
         return ClusterView(placement, frozenset(), health)
 
