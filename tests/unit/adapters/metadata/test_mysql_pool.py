@@ -152,7 +152,8 @@ def test_operations_leave_a_writer_that_hangs_or_was_evicted(members, first, sta
     assert (members.logins["b"], members.logins["c"]) == (1, 1)
 
 
-def test_refused_logins_are_repeated_with_a_backoff_and_fail_no_operation(members, first):
+def test_refused_logins_are_repeated_with_a_backoff_and_fail_no_operation(members, first, monkeypatch):
+    monkeypatch.setattr(mysql_pool, "SQL_OVERDUE_SECONDS", 600)  # a pause of this process is no silent database
     members.refusing |= set("abc")
     gevent.joinall([gevent.spawn(members.use, 0.002) for _ in range(200)], raise_error=True)
     assert members.logins["b"] < 40
