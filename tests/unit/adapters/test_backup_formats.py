@@ -183,7 +183,8 @@ def test_only_the_indexes_of_unknown_packs_are_read(cached):
 @pytest.mark.parametrize("how", ["deleted", "truncated", "reported"])
 def test_cache_does_not_vouch_for_a_lost_pack(cached, how):
     (pack,) = cached.root.glob("packs/*/*")
-    pack.unlink() if how == "deleted" else pack.write_bytes(pack.read_bytes()[:-1] + b"?" * (how == "reported"))
+    *kept, last = pack.read_bytes()
+    pack.unlink() if how == "deleted" else pack.write_bytes(bytes(kept + [last ^ 1] * (how == "reported")))
     with cached_blocks(cached, rereads_all=how == "reported") as (blocks, _):
         assert not blocks.has(key_of(b"shared"))
 
