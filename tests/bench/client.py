@@ -39,7 +39,7 @@ class Load:
     of `answer_bytes` (-1 = any, also in chunks); `digests[i]` is the hex MD5 of what `heads[i]` reads. No request
     begins after `seconds`, nor, with `once`, when every head was used. With `etag_is_md5` each connection's last body
     is checked by its ETag. With `tls` connections are encrypted. With `checks_all` every response is compared with its
-    digest, not a sample. `ports`: that of each connection, if they do not all go to `port`.
+    digest, not a sample. `hosts`, `ports`: that of each connection, if they do not all go to `host` or `port`.
     """
 
     host: str
@@ -57,6 +57,7 @@ class Load:
     tls: ssl.SSLContext | None = None
     checks_all: bool = False
     ports: Sequence[int] = ()
+    hosts: Sequence[str] = ()
 
 
 class Body:
@@ -127,7 +128,8 @@ class Lane:
 
     def __init__(self, load: Load, number: int) -> None:
         self.load = load
-        raw = socket.create_connection((load.host, load.ports[number] if load.ports else load.port), 10)
+        host = load.hosts[number] if load.hosts else load.host
+        raw = socket.create_connection((host, load.ports[number] if load.ports else load.port), 10)
         raw.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.sock = Encrypted(raw, load.tls) if load.tls else raw
         self.sock.setblocking(False)

@@ -11,6 +11,7 @@ import statistics
 import threading
 import traceback
 from collections.abc import Mapping, Sequence
+from contextlib import AbstractContextManager
 from dataclasses import dataclass, field, replace
 from multiprocessing.connection import Connection
 from multiprocessing.context import ForkContext, ForkProcess
@@ -31,7 +32,7 @@ class Shot:
     """A measurement to make: `method` on `targets` (shared by all processes) or, when there are none, on names below
     `prefix` of each process's own. `signer` None sends plain HTTP. With `once` each target is requested once.
     `ranges`: the Range header of each target. `crc32` sends the checksum of each body. Connections are spread evenly
-    over `ports`, if there are any. The rest as in `Load`."""
+    over `hosts` and `ports`, if there are any. The rest as in `Load`."""
 
     port: int
     method: str
@@ -52,6 +53,7 @@ class Shot:
     once: bool = False
     checks_all: bool = False
     ports: Sequence[int] = ()
+    hosts: Sequence[str] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,10 +93,16 @@ def measure(shot: Shot, server_pids: Sequence[int], waiting: Sequence[int] = ())
     return measure_together([shot], server_pids, waiting)[0]
 
 
-def measure_together(shots: Sequence[Shot], server_pids: Sequence[int], waiting: Sequence[int] = ()) -> list[Score]:
+def measure_together(
+    shots: Sequence[Shot],
+    server_pids: Sequence[int],
+    waiting: Sequence[int] = (),
+    during: AbstractContextManager[object] | None = None,
+) -> list[Score]:
     """Make several shots at one time; the server's CPU time in each score is that of all. Raises RuntimeError.
 
-    `waiting`: the processes of other servers, which are stopped meanwhile.
+    `waiting`: the processes of other servers, which are stopped meanwhile. `during` is open while the clients send
+    requests, but not while they prepare.
     """
     context = multiprocessing.get_context("fork")
     counts = [processes_for(shot.connections) for shot in shots]
@@ -106,7 +114,7 @@ def measure_together(shots: Sequence[Shot], server_pids: Sequence[int], waiting:
     try:
         with contextlib.suppress(threading.BrokenBarrierError):  # the member that broke it says why
             barrier.wait(READY_SECONDS_MAX)
-        with stopped(waiting), ResidentWatch(server_pids) as watch:
+        with stopped(waiting), ResidentWatch(server_pids) as watch, during or contextlib.nullcontext():
             before = {pid: cpu_seconds([pid]) for pid in server_pids}
             seconds = max(shot.seconds for shot in shots) + DONE_SECONDS_MAX
             outcomes = [[_outcome(receiver, seconds) for _, receiver in crew] for crew in crews]
@@ -131,7 +139,7 @@ def _crew(context: ForkContext, shot: Shot, count: int, barrier: Barrier) -> lis
     crew = []
     for who in range(count):
         receiver, sender = context.Pipe(duplex=False)
-        crew.append((context.Process(target=_member, args=(shot, who, count, barrier, sender)), receiver))
+        crew.append((context.Process(target=_member, args=(shot, who, barrier, sender)), receiver))
     return crew
 
 
@@ -146,6 +154,12 @@ def _outcome(receiver: Connection, within_s: float) -> tuple[Tally, float] | str
 def processes_for(connections: int) -> int:
     """Client processes for so many connections: enough not to be the bottleneck, few enough for a shared machine."""
     return 1 if connections < 4 else 2 if connections < 16 else 4
+
+
+def lanes_of(connections: int, who: int) -> range:
+    """The numbers of the connections of one process."""
+    count = processes_for(connections)
+    return range(connections * who // count, connections * (who + 1) // count)
 
 
 def names_of(body_bytes: int) -> int:
@@ -172,7 +186,8 @@ def _seed(shot: Shot, who: int) -> int:
 
 
 def _share(shot: Shot, values: Sequence[str], who: int) -> Sequence[str]:
-    return values[who :: processes_for(shot.connections)] if shot.once else values
+    lanes = lanes_of(shot.connections, who)
+    return [value for at, value in enumerate(values) if at % shot.connections in lanes] if shot.once else values
 
 
 def _head(shot: Shot, target: str, own: Mapping[str, str]) -> bytes:
@@ -183,14 +198,14 @@ def _head(shot: Shot, target: str, own: Mapping[str, str]) -> bytes:
     return f"{shot.method} {target} HTTP/1.1\r\n{lines}\r\n".encode()
 
 
-def _member(shot: Shot, who: int, count: int, barrier: Barrier, results: Connection) -> None:
+def _member(shot: Shot, who: int, barrier: Barrier, results: Connection) -> None:
     try:
-        share = shot.connections // count
+        lanes = lanes_of(shot.connections, who)
         load = Load(
             host="127.0.0.1",
             port=shot.port,
             heads=heads_of(shot, who),
-            connections=share,
+            connections=len(lanes),
             seconds=shot.seconds,
             statuses=shot.statuses,
             body_bytes=shot.body_bytes,
@@ -199,7 +214,8 @@ def _member(shot: Shot, who: int, count: int, barrier: Barrier, results: Connect
             digests=_share(shot, shot.digests, who),
             once=shot.once or bool(shot.names_each),
             checks_all=shot.checks_all,
-            ports=[shot.ports[(who * share + lane) % len(shot.ports)] for lane in range(share)] if shot.ports else (),
+            ports=[shot.ports[lane % len(shot.ports)] for lane in lanes] if shot.ports else (),
+            hosts=[shot.hosts[lane % len(shot.hosts)] for lane in lanes] if shot.hosts else (),
             seed=_seed(shot, who),
             etag_is_md5=shot.signer is not None and shot.body_bytes > 0,
         )

@@ -25,6 +25,12 @@ def cpu_seconds(pids: Iterable[int]) -> float:
     return total
 
 
+def busy_core_seconds() -> float:
+    """The time until now in which the cores were neither idle nor waiting for a disk, as an average over the cores."""
+    user, nice, system, _idle, _iowait, *interrupts_and_steal = map(int, Path("/proc/stat").read_text().split()[1:9])
+    return (user + nice + system + sum(interrupts_and_steal)) / os.sysconf("SC_CLK_TCK") / (os.cpu_count() or 1)
+
+
 def proportional_bytes(pids: Iterable[int]) -> int:
     """The total PSS of the processes: shared pages are divided among the processes that share them."""
     total = 0

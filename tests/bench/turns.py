@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import Protocol
+from typing import Protocol, TypeVar
 
 from tests.bench.client import MIB
 from tests.bench.crew import Score, Shot, measure, names_of, processes_for
@@ -22,6 +22,7 @@ MEDIUM = 100 << 10
 STORED = {MEDIUM: 64, SMALL: 64, MIB: 16, 64 * MIB: 2}
 CONNECTIONS = {MEDIUM: 16, SMALL: 32, MIB: 8, 64 * MIB: 4}
 FILLERS = 8  # connections that store what is read
+_Outcome = TypeVar("_Outcome")
 
 
 class Serving(Protocol):
@@ -143,13 +144,18 @@ def in_turn(sides: Sequence[Side], names: Sequence[str], rounds: int) -> Iterato
 
 
 def take_turns(steps: Sequence[Callable[[], Score]], rounds: int) -> list[Found]:
-    """The medians of each step. The order is reversed in every other round."""
-    scores: list[list[Score]] = [[] for _ in steps]
+    """The medians of each step."""
+    return [_median(each) for each in scores_in_turn(steps, rounds)]
+
+
+def scores_in_turn(steps: Sequence[Callable[[], _Outcome]], rounds: int) -> list[list[_Outcome]]:
+    """For each step, the score of each round. The order is reversed in every other round."""
+    scores: list[list[_Outcome]] = [[] for _ in steps]
     for turn in range(rounds):
         order = range(len(steps))
         for which in order if turn % 2 == 0 else reversed(order):
             scores[which].append(steps[which]())
-    return [_median(each) for each in scores]
+    return scores
 
 
 def _median(scores: Sequence[Score]) -> Found:

@@ -92,13 +92,13 @@ def _sleep(seconds: float) -> None:
 
 
 @contextlib.contextmanager
-def simulated_disk(mount: Path) -> Iterator[Disk]:
+def simulated_disk(mount: Path, kind: type[Disk] = Disk) -> Iterator[Disk]:
     """A new file system at `mount`, without any delay yet."""
     image, served = mount.with_suffix(".image"), mount.with_suffix(".served")
     sandbox.format_image(image, DISK_BYTES)
     served.touch()
     with image.open("r+b") as file, open("/dev/fuse", "r+b", buffering=0) as fuse:
-        disk = Disk(file.fileno())
+        disk = kind(file.fileno())
         options = f"fd={fuse.fileno()},rootmode={stat.S_IFREG:o},user_id=0,group_id=0"
         command = ["mount", "--internal-only", "-t", "fuse", "-o", options, "disk", str(served)]
         subprocess.run(command, pass_fds=[fuse.fileno()], check=True)

@@ -3,6 +3,11 @@
     python -m tests.bench.layouts
 
 Requires root, FUSE, and MariaDB with Galera. Writes layouts.md and layouts.svg into build/.
+
+The layouts that are limited by disks or links run only on request, and also require tc and iptables:
+
+    python -m tests.bench.layouts --goals --rounds 5
+    python -m tests.bench.layouts --layout link-limit --only "PUT 32 MiB" --profile 3 --alone --rounds 1
 """
 
 import argparse
@@ -19,6 +24,9 @@ from tests.bench import sandbox
 from tests.bench.client import MIB
 from tests.bench.latency.disk import simulated_disk
 from tests.bench.layouts import report, servers
+from tests.bench.layouts.limited.comparison import compare
+from tests.bench.layouts.limited.plan import CODED, COPIES, LIMITED, Profile
+from tests.bench.layouts.limited.stores import GARAGE, MINIO, STORAGE_CLASSES, garage_program
 from tests.bench.layouts.servers import DISKS, LAYOUTS, Deployment, Layout, Site
 from tests.bench.layouts.workload import ROWS, Row, Workload
 from tests.bench.machine import load_average, processor, proportional_bytes
@@ -94,7 +102,7 @@ class Comparison:
     def _sessions(self) -> list[list[Start]]:
         """The servers that run at the same time. Two clusters of six hosts would be too many for two cores."""
         options = self._options
-        other = partial(servers.baseline, commit=options.baseline) if options.baseline else servers.minio
+        other = partial(servers.baseline, source=options.baseline) if options.baseline else servers.minio
         starts: list[Start] = [servers.zapfs] if options.alone else [servers.zapfs, other]
         is_large = self._layout.is_cluster and not self._layout.is_installed
         return [[each] for each in starts] if is_large and not options.keep_running else [starts]
@@ -119,26 +127,42 @@ def _by_tls(rows: Sequence[Row]) -> list[tuple[bool, list[Row]]]:
 
 
 def parse_options() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--layout", action="append", choices=[*LAYOUTS], help="can be repeated")
-    parser.add_argument("--only", action="append", choices=[row.name for row in ROWS], help="can be repeated")
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    rows = dict.fromkeys(row.name for each in (ROWS, *(layout.rows for layout in LIMITED.values())) for row in each)
+    parser.add_argument("--layout", action="append", choices=[*LAYOUTS, *LIMITED], help="can be repeated")
+    parser.add_argument(
+        "--only", action="append", choices=[*rows], metavar="ROW", help=f"can be repeated: {'; '.join(rows)}"
+    )
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=2.0, help="of each round")
     parser.add_argument("--databases", type=int, default=3, choices=(3, 5), help="Galera members")
     parser.add_argument("--minio-entries", type=int, default=1, choices=range(1, 7), help="nodes that get requests")
     parser.add_argument("--minio-drives", type=int, default=2, choices=(1, 2), help="of each of three nodes")
-    parser.add_argument("--alone", action="store_true", help="without MinIO, for profiling")
-    parser.add_argument("--baseline", metavar="COMMIT", help="compare with this commit of ZapFS instead of MinIO")
+    parser.add_argument("--alone", action="store_true", help="without MinIO and Garage, for profiles and counts")
+    parser.add_argument(
+        "--baseline", metavar="COMMIT|CHECKOUT", help="another ZapFS, instead of MinIO; in limited layouts, beside it"
+    )
     parser.add_argument("--workers", type=int, help="of ZapFS on one machine")
     parser.add_argument("--keep-running", action="store_true", help="do not stop the side that waits for its turn")
-    return parser.parse_args()
+    limited = parser.add_argument_group("limited layouts")
+    limited.add_argument(
+        "--goals", action="store_true", help="only the rows that have goals, by default without Garage"
+    )
+    limited.add_argument("--profile", action="append", type=Profile.parse, help="of a cluster; default: 3 and 5+4")
+    limited.add_argument("--peer", action="append", choices=(MINIO, GARAGE), help="default: both")
+    limited.add_argument("--requests", type=int, help="of each client in a turn, instead of the row's number")
+    options = parser.parse_args()
+    default_layouts = [name for name, layout in LIMITED.items() if layout.machines > 1] if options.goals else LAYOUTS
+    options.layout = list(dict.fromkeys(options.layout or default_layouts))
+    options.profile = list(dict.fromkeys(options.profile or (COPIES, CODED)))
+    options.peer = [] if options.alone else options.peer or ([MINIO] if options.goals else [MINIO, GARAGE])
+    if len(set(options.profile) - {COPIES}) > len(STORAGE_CLASSES):
+        parser.error(f"there are storage classes for only {len(STORAGE_CLASSES)} profiles besides three copies")
+    return options
 
 
-def main() -> None:
+def compare_unlimited(layouts: Sequence[Layout], root: Path, options: argparse.Namespace) -> None:
     """Print the tables, and write them and the chart."""
-    options = parse_options()
-    servers.minio_program()
-    root = sandbox.enter()
     lines: list[str] = []
 
     def say(line: str) -> None:
@@ -149,7 +173,7 @@ def main() -> None:
     say("CPU is the time of all processes of a side per request, including the database and idle work.")
     say(f"The side that waits for its turn {'keeps running' if options.keep_running else 'is stopped or yields'}.")
     results = {}
-    for layout in (LAYOUTS[name] for name in dict.fromkeys(options.layout or LAYOUTS)):
+    for layout in layouts:
         rows = [row for row in ROWS if row.name in (options.only or [row.name]) and row.applies_to(layout)]
         if rows:
             comparison = Comparison(replace(layout, workers=options.workers or layout.workers), options, say)
@@ -164,6 +188,23 @@ def main() -> None:
                 {title: rows for title, rows in results.items() if title != servers.SLOW_DISKS.title} or results
             )
         )
+
+
+def main() -> None:
+    """Run the selected layouts."""
+    options = parse_options()
+    limited = [LIMITED[name] for name in options.layout if name in LIMITED]
+    servers.minio_program()
+    if limited and GARAGE in options.peer:
+        garage_program()
+    root = sandbox.enter()
+    if unlimited := [LAYOUTS[name] for name in options.layout if name in LAYOUTS]:
+        compare_unlimited(unlimited, root, options)
+    if limited:
+        print(f"{processor()}, load {load_average()}. Medians of {options.rounds} rounds.")
+    for layout in limited:
+        for line in compare(layout, root / layout.name, options):
+            print(line, flush=True)
 
 
 if __name__ == "__main__":

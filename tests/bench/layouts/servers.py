@@ -178,14 +178,24 @@ def zapfs(site: Site) -> contextlib.AbstractContextManager[Deployment]:
     return _zapfs_cluster(site) if site.layout.is_cluster else _zapfs_server(site)
 
 
+def baseline_program(source: str, scratch: Path) -> Sequence[str]:
+    """The command line of another ZapFS. `source`: a checkout with its uncommitted changes, or a commit, which is
+    unpacked into the new directory `scratch`."""
+    if (Path(source) / "app/cli").is_dir():
+        checkout = Path(source).resolve()
+        return ("env", "-C", str(checkout), f"PYTHONPATH={checkout}", *ZAPFS)
+    scratch.mkdir()
+    return unpack(source, scratch)
+
+
 @contextlib.contextmanager
-def baseline(site: Site, commit: str) -> Iterator[Deployment]:
-    """An earlier commit of ZapFS, on the same disks."""
+def baseline(site: Site, source: str) -> Iterator[Deployment]:
+    """Another commit or checkout of ZapFS, on the same disks."""
     root, *disks = (each / "baseline" for each in (site.root, *site.disks))
-    for directory in (root, root / "program", *disks):
+    for directory in (root, *disks):
         directory.mkdir()
-    with zapfs(replace(site, root=root, disks=disks, program=unpack(commit, root / "program"))) as server:
-        server.name = commit
+    with zapfs(replace(site, root=root, disks=disks, program=baseline_program(source, root / "program"))) as server:
+        server.name = source
         yield server
 
 
@@ -371,23 +381,23 @@ def minio(site: Site) -> Iterator[Deployment]:
         found = Deployment("MinIO", site, description, entries, KEYS, peer.pids(), drives, lose_one, holders)
         if layout.is_cluster:
             found.host_ports, found.address = [[port] for port in ports], ADDRESS
-        _await_shards(found)
+        await_shards([found.raw(node) for node in range(len(entries))], drives, layout.data)
         yield found
     finally:
         peer.close()
 
 
-def _await_shards(server: Deployment) -> None:
+def await_shards(clients: Sequence[RawClient], drives: Sequence[Path], data: int) -> None:
     """Wait until each node that clients use writes a shard of the right size to every drive. A node reports all drives
-    as online before it writes to all of them."""
-    size, layout, names = 4 << 20, server.site.minio_layout, itertools.count()
+    as online before it writes to all of them. `data`: the number of MinIO's data shards."""
+    size, names = 4 << 20, itertools.count()
 
-    def shards_per_object(node: int) -> list[int]:
+    def shards_per_object(client: RawClient) -> list[int]:
         target = f"parity/{next(names)}"
-        server.raw(node).call("PUT", "/parity")
-        server.raw(node).call("PUT", f"/{target}", os.urandom(size))
-        shards = (path for drive in server.directories for path in drive.glob(f"{target}/*/part.1"))
+        client.call("PUT", "/parity")
+        client.call("PUT", f"/{target}", os.urandom(size))
+        shards = (path for drive in drives for path in drive.glob(f"{target}/*/part.1"))
         return [round(size / shard.stat().st_size) for shard in shards]
 
-    for node in range(len(server.ports)):
-        _wait_for(partial(shards_per_object, node), lambda now: now == [layout.data] * layout.width)
+    for client in clients:
+        _wait_for(partial(shards_per_object, client), lambda now: now == [data] * len(drives))

@@ -31,11 +31,11 @@ AGING_BYTES, AGING_OBJECT_BYTES = 128 * MIB, 16 * KIB  # the largest size that i
 SSE_S3 = {"x-amz-server-side-encryption": "AES256"}
 
 
-def _md5(data: bytes | memoryview) -> str:
+def md5_of(data: bytes | memoryview) -> str:
     return hashlib.md5(data, usedforsecurity=False).hexdigest()
 
 
-def _ok(response: Answer) -> Answer:
+def accepted(response: Answer) -> Answer:
     if response.status != 200 or b"<Error>" in response.body[:200]:
         raise RuntimeError(f"status {response.status}: {response.body[:300]!r}")
     return response
@@ -68,7 +68,7 @@ class Workload:
         self._stored: dict[tuple[int, bool], Shot] = {}
         self._verified: set[tuple[str, ...]] = set()
         self._ranges: dict[tuple[str, int], str] = {}
-        _ok(server.raw().call("PUT", "/bench"))
+        accepted(server.raw().call("PUT", "/bench"))
 
     def shot(self, method: str, size: int) -> Shot:
         """With the usual number of connections for the size."""
@@ -173,13 +173,13 @@ class Workload:
     def _store(self, target: str, size: int, headers: Mapping[str, str]) -> str:
         body = Body(size, hash(target))
         checksum = {"x-amz-checksum-crc32": body.crc32()}
-        response = _ok(self.server.raw().call("PUT", target, bytes(body.view), {**headers, **checksum}))
+        response = accepted(self.server.raw().call("PUT", target, bytes(body.view), {**headers, **checksum}))
         if not headers.items() <= response.headers.items():
             raise RuntimeError(f"{self.server.name} did not encrypt {target}")
         if size == LARGE:
             step = (LARGE - RANGE_BYTES) // RANGES // 4096 * 4096
-            self._ranges |= {(target, at): _md5(body.view[at:][:RANGE_BYTES]) for at in range(0, RANGES * step, step)}
-        return _md5(body.view)
+            self._ranges |= {(target, at): md5_of(body.view[at:][:RANGE_BYTES]) for at in range(0, RANGES * step, step)}
+        return md5_of(body.view)
 
     def verified(self, shot: Shot) -> Shot:
         """The first time, read every target twice and compare all bytes. The second read fills the page cache. Where
@@ -245,16 +245,16 @@ class Workload:
             while tally.ended_s < tally.begun_s + self._seconds:
                 target, parts = f"{prefix}/{len(tally.latencies)}", ""
                 created = client.on(link, "POST", f"{target}?uploads", headers={"x-amz-checksum-algorithm": "CRC32"})
-                upload = re.findall("<UploadId>(.*)</UploadId>", _ok(created).body.decode())[0]
+                upload = re.findall("<UploadId>(.*)</UploadId>", accepted(created).body.decode())[0]
                 for number in range(1, PARTS + 1):
                     part = f"{target}?partNumber={number}&uploadId={upload}"
-                    etag = _ok(client.on(link, "PUT", part, body.renew(), {"x-amz-checksum-crc32": crc32})).headers
+                    etag = accepted(client.on(link, "PUT", part, body.renew(), {"x-amz-checksum-crc32": crc32})).headers
                     parts += (
                         f"<Part><PartNumber>{number}</PartNumber><ETag>{etag['etag']}</ETag>"
                         f"<ChecksumCRC32>{crc32}</ChecksumCRC32></Part>"
                     )
                 document = f"<CompleteMultipartUpload>{parts}</CompleteMultipartUpload>".encode()
-                _ok(client.on(link, "POST", f"{target}?uploadId={upload}", document))
+                accepted(client.on(link, "POST", f"{target}?uploadId={upload}", document))
                 now = time.monotonic()
                 tally.latencies.append(now - tally.ended_s)
                 tally.ended_s = now

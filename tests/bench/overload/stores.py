@@ -28,7 +28,7 @@ CLIENT_ADDRESS = "10.79.0.1"
 S3_PORT = 8082
 OPS_PORT = 8085
 START_SECONDS_MAX = 900
-_ALARMS = re.compile(r"standby dropped|disks changed|failing over|did not return within|is down: |evict|exclud")
+_ALARMS = re.compile(r"standby dropped|disks changed|failing over|did not return within|is down: |\bevict|exclud(?!e=)")
 
 
 class Limit(NamedTuple):
@@ -54,6 +54,11 @@ class Machine:
     root: Path
     disks: Sequence[Path]
     process: "subprocess.Popen[bytes] | None" = None
+
+    @property
+    def devices(self) -> str:
+        """The value of ZapFS's `--devices`."""
+        return ",".join(str(disk / "zapfs") for disk in self.disks)
 
     def start(self, *command: str | Path, **environment: str) -> None:
         named = ("unshare", "--uts", "sh", "-c", f'hostname {self.root.name} && exec "$@"', "sh")
@@ -137,12 +142,12 @@ def site(root: Path, machine_count: int) -> Iterator[tuple[RoutedLinks, list[Mac
             machines.append(Machine(address, links.add_machine(address), directory, disks))
             stack.callback(machines[-1].kill)
         for inside in [(), *(machine.inside for machine in machines)]:
-            _use_cubic(inside)
+            use_cubic(inside)
         stack.callback(subprocess.run, ["ip", "link", "delete", "eth0"], check=True)
         yield links, machines
 
 
-def _use_cubic(inside: Sequence[str]) -> None:
+def use_cubic(inside: Sequence[str]) -> None:
     """The default of Debian. With BBR, many flows through a short queue send a fifth of their packets twice."""
     subprocess.run([*inside, "ip", "route", "change", "10.79.0.0/24", "dev", "eth0", "congctl", "cubic"], check=True)
 
@@ -155,7 +160,7 @@ def zapfs(links: RoutedLinks, machines: Sequence[Machine], workers: int, program
         machine.start(
             *(*program, "server", "--data-dir", machine.root / "data", "--workers", str(workers)),
             *("--s3-bind", f"0.0.0.0:{S3_PORT}", "--admin-bind", f"0.0.0.0:{OPS_PORT}"),
-            *("--devices", ",".join(str(disk / "zapfs") for disk in machine.disks)),
+            *("--devices", machine.devices),
             ZAPFS_ROOT_ACCESS_KEY=KEYS.access_key,
             ZAPFS_ROOT_SECRET_KEY=KEYS.secret_key,
             ZAPFS_LOG_LEVEL="warning",
@@ -173,7 +178,7 @@ def _start_nodes(store: Store, workers: int, program: Sequence[str]) -> None:
         config.write_text(f'workers = {workers}\ndatabase_memory = "256MiB"\nlog_level = "warning"\n')
         machine.start(
             *(*program, "node", *words, "--foreground", "--address", machine.address),
-            *("--devices", machine.disks[0] / "zapfs", "--data-dir", machine.root / "node", "--config", config),
+            *("--devices", machine.devices, "--data-dir", machine.root / "node", "--config", config),
         )
 
     def tokens() -> list[str]:
@@ -203,7 +208,7 @@ def readiness(machine: Machine) -> tuple[int, str, str]:
 
 
 def minio(links: RoutedLinks, machines: Sequence[Machine]) -> Store:
-    """With its default parity: 2+2 on four disks, and 2+1 on three machines."""
+    """With its default parity: 2+2 on four disks, 2+1 on three, and 8+4 on twelve."""
     store = Store("MinIO", machines, links)
     hosts = [f"http://{machine.address}:{S3_PORT}" if len(machines) > 1 else "" for machine in machines]
     drives = [f"{host}{disk}/minio" for host, machine in zip(hosts, machines, strict=True) for disk in machine.disks]

@@ -2,7 +2,7 @@
 
 import struct
 
-from tests.bench.latency import disk
+from tests.bench.latency import disk, hard_disk
 from tests.bench.latency.network import Network
 
 
@@ -14,6 +14,14 @@ def test_disk_counts_flushes_and_requests_that_do_not_continue_the_last(tmp_path
         one.reply(disk.FSYNC, memoryview(bytes(16)))
         assert one.reply(disk.READ, memoryview(struct.pack("<8xQI20x", 2, 4))) == b"tada"
     assert (one.syncs, one.seeks) == (1, 2)
+
+
+def test_hard_disk_seeks_once_for_a_sequential_read_in_unequal_requests():
+    drive, offset, seconds = hard_disk.Drive(), 1 << 30, 0.0
+    for size in [1 << 20, 256 << 10] * 6:
+        seconds += drive.read(offset, size)
+        offset += size
+    assert round((seconds - (offset - (1 << 30)) / hard_disk.BYTES_PER_S) / hard_disk.SEEK_S) == 1
 
 
 def packet(source: int, target: int, data: bytes = b"") -> bytes:
