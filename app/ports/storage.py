@@ -136,6 +136,27 @@ def pin_range(reader: ChunkReader, offset: int, length: int) -> PinnedRange | No
     return None if pin is None else pin(offset, length)
 
 
+def read_ahead(reader: ChunkReader, offset: int, length: int) -> None:
+    """Announce that a range is read beside other chunks, and soon needed whole. A reader that can spread the work over
+    several devices has a method of this name. Never waits, and raises nothing."""
+    announce = getattr(reader, "read_ahead", None)
+    if announce is not None:
+        announce(offset, length)
+
+
+def chunks_at_once(store: "ChunkStore") -> int:
+    """How many chunks of one transfer are worth having in progress. A store with several devices has a method of this
+    name."""
+    count = getattr(store, "chunks_at_once", None)
+    return 1 if count is None else int(count())
+
+
+def idle_devices(store: "ChunkStore") -> int:
+    """How many further reads would probably not wait for a device. A store with several has a method of this name."""
+    count = getattr(store, "idle_devices", None)
+    return 0 if count is None else int(count())
+
+
 class ChunkStore(Protocol):
     """Stores chunks as blobs. The module docstring has the rules of every method."""
 

@@ -420,9 +420,14 @@ class MemoryBudget:
     """A number of bytes that greenlets of one thread share, granted in the order of requests."""
 
     def __init__(self, bytes_max: int, wait_seconds_max: float) -> None:
+        self._bytes_max = bytes_max
         self._left = bytes_max
         self._wait_seconds_max = wait_seconds_max
         self._queue: deque[tuple[int, Event]] = deque()
+
+    def has_to_spare(self, size: int) -> bool:
+        """Whether half of the bytes would still be free without `size` more."""
+        return 2 * (self._left - size) >= self._bytes_max
 
     def try_take(self, size: int) -> bool:
         """Take `size` bytes if they are free; never waits."""

@@ -9,6 +9,7 @@ of it. With 128 MiB, 16 of them read at full size (4 MiB each), and 600 get 109 
 600 has the other 64 MiB after its first MiB.
 """
 
+from collections import deque
 from contextlib import AbstractContextManager, nullcontext
 from typing import Final
 
@@ -26,6 +27,9 @@ _WAITING_MAX: Final = 2_048
 _FAST_BYTES_PER_S: Final = 4 * MIB
 _FAST_LEAD_BYTES: Final = MIB  # more than the buffers of both sockets accept from a client that reads nothing
 _LEAD_BYTES_MAX: Final = 4 * MIB  # so a pause of a second makes a client slow
+_DISK_WAIT_SECONDS: Final = 0.01  # about one seek; a shorter wait was for a processor or the network
+_MEASURED_BYTES_MIN: Final = 16 * MIB  # before that, the buffers of the sockets make a client look faster than it is
+_AHEAD_KEPT_BYTES: Final = 16 * limits.CHUNK_BYTES_MAX  # are sent without such a wait before readahead is back to one
 
 
 class _Group:
@@ -58,12 +62,17 @@ class Download:
         """Whether its client has lately accepted pieces quickly."""
         return True
 
+    @property
+    def is_starved(self) -> bool:
+        """Whether its client is fast, and has lately waited for the disks longer than it took for the pieces."""
+        return False
+
     def reading(self) -> AbstractContextManager[object]:
         """Held while a piece is read with less than `wanted`."""
         return nullcontext()
 
-    def record(self, length: int, seconds: float) -> None:
-        """The client took this long to accept a piece."""
+    def record(self, length: int, seconds: float, read_s: float = 0.0) -> None:
+        """The client took this long to accept a piece, which took `read_s` to read."""
 
     def add_chunks(self, count: int) -> None:
         """It keeps the entries of this many chunks."""
@@ -84,6 +93,10 @@ class _BudgetedDownload(Download):
         self._group.count += 1
         self._held = 0
         self._lead = 0.0
+        self._waited_s = 0.0  # for the disks, less the time that the client has taken since
+        self._starved_bytes = 0  # until `is_starved` ends
+        self._sent_bytes = 0
+        self._sent_s = 0.0
 
     def allowance(self) -> int:
         budget = self._budget
@@ -99,11 +112,23 @@ class _BudgetedDownload(Download):
     def is_fast(self) -> bool:
         return self._lead >= _FAST_LEAD_BYTES
 
+    @property
+    def is_starved(self) -> bool:
+        return self.is_fast and self._starved_bytes > 0
+
     def reading(self) -> AbstractContextManager[object]:
         return nullcontext() if self.is_fast and self._held else self._budget.small_reads
 
-    def record(self, length: int, seconds: float) -> None:
+    def record(self, length: int, seconds: float, read_s: float = 0.0) -> None:
         self._lead = max(0.0, min(self._lead + length - seconds * _FAST_BYTES_PER_S, _LEAD_BYTES_MAX))
+        self._sent_bytes += length
+        self._sent_s += seconds
+        if self._sent_bytes <= _MEASURED_BYTES_MIN:  # on a full link, chunks ahead would delay the one being sent
+            seconds = max(seconds, 2 * length * min(self._budget.recent_s_per_byte, default=0.0))
+        self._waited_s = max(0.0, self._waited_s + (read_s if read_s >= _DISK_WAIT_SECONDS else 0.0) - seconds)
+        self._starved_bytes -= length
+        if self._waited_s >= _DISK_WAIT_SECONDS and self.is_fast:
+            self._waited_s, self._starved_bytes = 0.0, _AHEAD_KEPT_BYTES
 
     def add_chunks(self, count: int) -> None:
         self._place_bytes += count * _CHUNK_ENTRY_BYTES
@@ -114,6 +139,8 @@ class _BudgetedDownload(Download):
             self._leave_group()
             self._places.give(self._place_bytes)
             self._place_bytes = 0
+            if self._sent_bytes >= _MEASURED_BYTES_MIN:
+                self._budget.recent_s_per_byte.append(self._sent_s / self._sent_bytes)
 
     def _leave_group(self) -> None:
         self._group.count -= 1
@@ -121,9 +148,10 @@ class _BudgetedDownload(Download):
 
 
 class DownloadBudget:
-    """For greenlets of one thread."""
+    """For greenlets of one thread. `recent_s_per_byte`: what the clients of the last large downloads took."""
 
     def __init__(self, shared_bytes: int, places_bytes: int) -> None:
+        self.recent_s_per_byte: deque[float] = deque(maxlen=4)
         self.slow = _Group()
         self.fast = _Group()
         self.limit(shared_bytes, places_bytes)

@@ -24,6 +24,7 @@ from app.core.placement.cluster_map import ZSTD, Profile, blob_id_of, fragment_i
 from app.ports.storage import DISCARDED, BlobFootprint, BlobName, ChunkStoreStats
 from app.runtime.buffers import MemoryBudget
 from app.runtime.greenlets import run_beside
+from app.runtime.processors import machine_budget
 from app.runtime.read_memory import READ_MEMORY
 from app.runtime.reused_memory import ReusedMemory
 from app.services.placement.deletions import delete_from_devices
@@ -65,6 +66,15 @@ class ClusterChunkStore:
         Raises Full when a lack of space prevents the quorum or makes the chunk depend on one host or zone, Unavailable
         when the quorum fails otherwise, and Conflict for an id used before. Nothing of a put that failed stays."""
         self._writer.put(name, data)
+
+    def chunks_at_once(self) -> int:
+        """See ports.storage.chunks_at_once."""
+        devices = 1 if machine_budget().is_small else len(self.deps.placement().devices)
+        return max(1, min(devices, limits.CHUNKS_AT_ONCE_MAX))
+
+    def idle_devices(self) -> int:
+        """See ports.storage.idle_devices. Only the reads of this process are known."""
+        return max(0, len(self.deps.placement().devices) - self._history.requests.count)
 
     def is_complete(self, blob_id: BlobId) -> bool:
         """Whether every fragment of a blob is stored, after `finish_writes`."""
@@ -209,6 +219,8 @@ def _stats_of(deps: PlacementDeps, number: int) -> ChunkStoreStats | None:
 
 
 _CLOSE_SECONDS_MAX: Final = 30.0  # for the writes in the background; repair completes the rest
+_RECHECK_SECONDS: Final = 0.1  # of a write that is old, but no older than the others
+_FULL_LINK_BYTES_PER_S: Final = limits.MIB  # of one among twenty writes at 200 Mbit/s
 
 
 class FragmentWriter:
@@ -217,7 +229,7 @@ class FragmentWriter:
     def __init__(self, deps: PlacementDeps) -> None:
         self._deps = deps
         self._budget = MemoryBudget(deps.fragment_bytes, limits.ADMITTED_WAIT_SECONDS_MAX)
-        self._times = WriteTimes(deps.now_s)
+        self._times = WriteTimes(deps.now_s, deps.domain_of)
         self._memory = ReusedMemory(limits.FRAGMENTS_IDLE_BYTES_MAX)
         self._slow_devices = SlowDevices(deps.now_s, limits.SLOW_WRITES_SECONDS_MAX)
         self._in_background: set[gevent.Greenlet[..., None]] = set()
@@ -240,7 +252,7 @@ class FragmentWriter:
         attempt = _QuorumWrite(self._deps, name, fragments, progress, self._slow_devices, self._times)
         attempt.ended = partial(self._end, memory)
         try:
-            attempt.run_until_acknowledged()
+            attempt.run_until_acknowledged(partial(self._awaits_stragglers, len(data)))
         except BaseException:
             self._run_in_background(attempt.abandon)
             raise
@@ -251,6 +263,11 @@ class FragmentWriter:
             self._run_in_background(attempt.finish)
         else:
             attempt.finish()
+
+    def _awaits_stragglers(self, length: int) -> bool:
+        """The last chunks of one large upload are no queue."""
+        is_exempt = length > limits.CHUNK_BYTES_MAX // 2 and len(self._in_background) < limits.CHUNKS_AT_ONCE_MAX
+        return machine_budget().is_small or not is_exempt
 
     def _end(self, memory: int) -> None:
         self._memory.end()
@@ -312,6 +329,9 @@ class _QuorumWrite:
         self._answers: Queue[AsyncResult[StoreError | None]] = Queue()
         self._under_way: dict[AsyncResult[StoreError | None], tuple[FragmentWrite, float]] = {}
         self._late: set[FragmentWrite] = set()
+        self._without_handoff: list[FragmentWrite] = []  # late, but the budget was used up
+        self._recheck_s = 0.0
+        times.handoffs.earn(sum(map(len, fragments)))
         steps = progress.begin()
         behind = [step for step in steps if times.is_far_behind(step.device)]
         omitted = behind if behind and progress.can_do_without(behind) else []
@@ -319,7 +339,7 @@ class _QuorumWrite:
             is_omitted = step in omitted
             self._start(progress.on_failed(step, Overloaded("its queue is too long")) if is_omitted else step)
 
-    def run_until_acknowledged(self) -> None:
+    def run_until_acknowledged(self, awaits_stragglers: Callable[[], bool]) -> None:
         """Return when the put may return, or cannot become acceptable."""
         begun_s = self._deps.now_s()
         self._run_until(self._may_acknowledge)
@@ -327,7 +347,7 @@ class _QuorumWrite:
             return
         now_s = self._deps.now_s()
         self._times.record_quorum(now_s - begun_s)
-        if more_s := straggler_seconds(now_s - begun_s):
+        if awaits_stragglers() and (more_s := straggler_seconds(now_s - begun_s)):
             self._run_until(lambda: not self._progress.awaits_any(self._late), now_s + more_s)
 
     def _may_acknowledge(self) -> bool:
@@ -353,6 +373,8 @@ class _QuorumWrite:
                 self._progress.on_stored(step)
             else:
                 self._start(self._progress.on_failed(step, error))
+                while self._without_handoff and self._progress.depends_on(self._late):
+                    self._start(self._progress.on_late(self._without_handoff.pop()))
             for further in self._progress.spread_further():
                 self._start(further)
 
@@ -396,13 +418,13 @@ class _QuorumWrite:
     def _send(self, step: FragmentWrite) -> StoreError | None:
         """Store one fragment; None, or why it failed."""
         name = BlobName(fragment_id(self._name.blob_id, step.fragment), self._name.chunk_id, self._name.ref_id)
-        self._times.begin(step.device, (self, step))
+        request = self._times.requests.begin(step.device)
         try:
             self._deps.device(step.device).put(name, self._fragments[step.fragment])
         except StoreError as error:
             return error
         finally:
-            self._times.end(step.device, (self, step))
+            self._times.requests.end(step.device, request)
         return None
 
     def _delete(self, step: FragmentWrite) -> None:
@@ -421,12 +443,20 @@ class _QuorumWrite:
 
     def _next_late_s(self) -> float:
         waits = [begun_s for step, begun_s in self._under_way.values() if step not in self._late]
-        return min(waits, default=math.inf) + self._times.late_after_s()
+        return max(min(waits, default=math.inf) + self._times.late_after_s(), self._recheck_s)
 
     def _check_for_late(self, now_s: float) -> None:
-        late_after_s = self._times.late_after_s()
+        times = self._times
         for step, begun_s in list(self._under_way.values()):
-            if step not in self._late and now_s - begun_s >= late_after_s:
-                self._late.add(step)
-                self._slow_devices.mark_slow(step.device)
+            if step in self._late or now_s - begun_s < times.late_after_s():
+                continue
+            size = len(self._fragments[step.fragment])
+            if not times.requests.is_behind(step.device, size / _FULL_LINK_BYTES_PER_S):
+                self._recheck_s = now_s + _RECHECK_SECONDS
+                continue
+            self._late.add(step)
+            self._slow_devices.mark_slow(step.device)
+            if self._progress.depends_on(self._late) or times.handoffs.try_spend(size):
                 self._start(self._progress.on_late(step))
+            else:
+                self._without_handoff.append(step)

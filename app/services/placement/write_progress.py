@@ -1,7 +1,7 @@
 """Decides where the fragments of one put are written, and when it may be acknowledged. store.py does the I/O."""
 
 from collections import Counter
-from collections.abc import Callable, Container, Iterable, Sequence
+from collections.abc import Callable, Collection, Container, Iterable, Sequence
 from typing import NamedTuple
 
 from app.core.errors import Conflict, DataUnavailable, Full, StoreError
@@ -197,11 +197,23 @@ class WriteProgress:
         return any(step not in late and self._is_promising(step.device) for step in self.pending)
 
     def can_do_without(self, steps: Container[FragmentWrite]) -> bool:
-        """Whether the other pending writes are likely to reach the quorum."""
-        others = [step for step in self.pending if step not in steps and self._is_promising(step.device)]
+        """Whether the other writes are likely to reach the quorum."""
+        others = self._likely_without(steps)
         if len({step.fragment for step in others}) < self.profile.needed:
             return False
         return len({step.device for step in others}) >= write_quorum(self.profile, self._devices_up)
+
+    def depends_on(self, late: Collection[FragmentWrite]) -> bool:
+        """Whether the put needs these writes for its quorum, or to survive the loss of a host or zone."""
+        others = self._likely_without(late)
+        return not self.can_do_without(late) or any(
+            not self._survives_any(level, others) and self._survives_any(level, [*others, *late])
+            for level in (HOST, ZONE)
+        )
+
+    def _likely_without(self, steps: Container[FragmentWrite]) -> list[FragmentWrite]:
+        likely = (step for step in self.pending if step not in steps and self._is_promising(step.device))
+        return [*(FragmentWrite(*step) for step in self.durable.items()), *likely]
 
     def _survives_any(self, level: int, steps: Sequence[FragmentWrite]) -> bool:
         """Whether these fragments stay readable after the loss of any one host or zone."""

@@ -1,14 +1,16 @@
 """Tells a device that is slower than the others from a load that makes all of them slow.
 
 Under load, every write takes long. Sending a second copy of each to a handoff device would double that load, so a write
-is late only in comparison with the time that recent puts needed for their quorum.
+is late only in comparison with the time that recent puts needed for their quorum, and with other writes in progress.
 """
 
-from collections import defaultdict, deque
+from collections import deque
 from collections.abc import Callable, Hashable
 from typing import Final
 
 from app.core import limits
+from app.services.placement.fragments import HedgeBudget
+from app.services.placement.requests_in_progress import RequestsInProgress
 
 _TIMES_KEPT: Final = 16
 _LATE_FACTOR: Final = 3  # times the median
@@ -16,21 +18,13 @@ _LOADED_SECONDS: Final = 0.25  # a quorum that takes longer has waited in the qu
 
 
 class WriteTimes:
-    """The writes of one process. `now_s`: seconds of a monotonic clock."""
+    """The writes of one process. The arguments are those of RequestsInProgress."""
 
-    def __init__(self, now_s: Callable[[], float]) -> None:
-        self._now_s = now_s
+    def __init__(self, now_s: Callable[[], float], domain_of: Callable[[int], Hashable]) -> None:
         self._quorum_times: deque[float] = deque(maxlen=_TIMES_KEPT)
         self._usual_s = 0.0
-        self._begun: defaultdict[int, dict[Hashable, float]] = defaultdict(dict)  # by device, the oldest first
-
-    def begin(self, device: int, write: Hashable) -> None:
-        """A write was sent to the device."""
-        self._begun[device][write] = self._now_s()
-
-    def end(self, device: int, write: Hashable) -> None:
-        """The write has succeeded or failed."""
-        del self._begun[device][write]
+        self.requests = RequestsInProgress(now_s, domain_of)
+        self.handoffs = HedgeBudget()  # for second writes of a fragment
 
     def record_quorum(self, seconds: float) -> None:
         """A put has reached its quorum after this time."""
@@ -38,15 +32,14 @@ class WriteTimes:
         self._usual_s = sorted(self._quorum_times)[(len(self._quorum_times) - 1) // 2]
 
     def late_after_s(self) -> float:
-        """The time after which a write is also sent to a handoff device."""
+        """The time after which a write is also sent to a handoff device, if its own is behind the others."""
         return max(limits.PUT_HANDOFF_S, _LATE_FACTOR * self._usual_s)
 
     def is_far_behind(self, device: int) -> bool:
         """Whether the device's queue is so much longer than those of the others that it must not set their pace."""
-        if not self._begun[device]:
-            return False
-        age_s = self._now_s() - next(iter(self._begun[device].values()))
-        return age_s > limits.DEVICE_CALL_SECONDS_MAX and age_s > self.late_after_s()
+        age_s = self.requests.age_s(device)
+        is_old = age_s > limits.DEVICE_CALL_SECONDS_MAX and age_s > self.late_after_s()
+        return is_old and self.requests.is_behind(device)
 
 
 def straggler_seconds(quorum_s: float) -> float:

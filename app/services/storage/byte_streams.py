@@ -63,12 +63,15 @@ class HeldStream(ByteStream):
 
 
 def timed_pieces(pieces: Iterable[BodyPiece], download: Download) -> Iterator[BodyPiece]:
-    """Tell `download` how long its client takes for each piece."""
+    """Tell `download` how long each piece takes to read, and how long its client takes for it."""
     try:
+        asked = monotonic()
         for piece in pieces:
             begun = monotonic()
+            read_s = begun - asked
             yield piece
-            download.record(piece.length if isinstance(piece, FileSpan) else len(piece), monotonic() - begun)
+            asked = monotonic()
+            download.record(piece.length if isinstance(piece, FileSpan) else len(piece), asked - begun, read_s)
     finally:
         getattr(pieces, "close", do_nothing)()
 

@@ -16,7 +16,7 @@ from app.core.model import (
     ChunkEntry,
 )
 from app.ports.metadata import MetadataStore
-from app.ports.storage import ChunkReader, ChunkStore, PinnedRange, Span, pin_range, read_pieces
+from app.ports.storage import ChunkReader, ChunkStore, PinnedRange, Span, pin_range, read_ahead, read_pieces
 
 
 class ChunkOpener:
@@ -75,6 +75,9 @@ class FailoverReader:
             return read_pieces(self._reader, offset, length)
         except StoreError as error:
             return read_pieces(self._switch_to_replacement(error), offset, length)
+
+    def read_ahead(self, offset: int, length: int) -> None:
+        read_ahead(self._reader, offset, length)
 
     def pin_range(self, offset: int, length: int) -> PinnedRange | None:
         return pin_range(self._reader, offset, length)

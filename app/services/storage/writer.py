@@ -11,12 +11,13 @@ blobs.
 A body of several chunks begins so too. Once it has many, or the client is slow, or one of them is stored already, it
 is *pinned*: an intent in the metadata database protects every chunk.
 
-Memory: a body uses at most two chunk buffers (2 x CHUNK_BYTES_MAX) of the process-wide pool, each taken once its
-first bytes have arrived. Bodies stored inline use none.
+Memory: a body uses two chunk buffers of the process-wide pool, each taken once its first bytes have arrived. It uses up
+to four while it arrives faster than several disks store it. Bodies stored inline use none.
 
 In an S3 worker, each chunk waits for its turn before it is received (app/services/admission).
 """
 
+from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import nullcontext
 from functools import partial
@@ -35,7 +36,7 @@ from app.core.model import BlobId, Body, BodyPiece, ChunkEntry, ChunkId, Content
 from app.core.partitions import beside, created_ms_of, in_partition, partition_digest
 from app.core.placement.cluster_map import blob_id_for, chunk_id_for
 from app.ports.metadata import MetadataStore
-from app.ports.storage import BlobName, ChunkStore
+from app.ports.storage import BlobName, ChunkStore, chunks_at_once
 from app.runtime.buffers import Buffer, BufferPool, NoMemory
 from app.runtime.greenlets import run_beside
 from app.runtime.lifetime import Release
@@ -84,8 +85,9 @@ class PendingContent:
         self._entries: list[ChunkEntry] = []
         self._uploaded: dict[ChunkId, BlobId] = {}
         self._pinned = False
-        self._storing = BoundedSemaphore()
-        """Held while one of several chunks is stored, or those before are pinned."""
+        self._storing: deque[tuple[ChunkId, AsyncResult[ChunkEntry]]] = deque()  # the chunks after `_entries`
+        self._deciding = BoundedSemaphore()
+        """Held while `_storing` changes, or the chunks before it are pinned."""
         self._reuses_chunks = False
         self._is_unchecked = False
         self._view: memoryview | None = None  # bytes of the only chunk, which the commit may have to upload
@@ -281,35 +283,50 @@ class PendingContent:
         return self._uploaded[chunk_id]
 
     def receive_chunks(self, hashing: ParallelHasher, receiver: BodyReader) -> None:
-        """Receive each chunk while the one before is being stored, unless the uploads together take much memory."""
+        """Receive each chunk while those before are being stored, unless the uploads together take much memory."""
         pinning = gevent.spawn_later(limits.ATTEMPT_SECONDS_MAX / 2, self._pin_late)
-        storing: AsyncResult[None] | None = None
+        at_once = chunks_at_once(self._writer.chunks) if self._writer.serves_clients else 1
         try:
             turn = self._turn
             for length in receiver.chunks:
-                if storing is not None and self._writer.pool.lent_bytes >= limits.BUFFERS_AHEAD_BYTES:
-                    storing.get()
-                    hashing.wait()  # so that the buffer is back in the pool
+                with self._deciding:
+                    while self._storing and self._is_memory_used():
+                        self._await_stored(len(self._storing) - 1)
+                        hashing.wait()  # so that the buffer is back in the pool
                 if turn is not None and self._turn is None:
                     turn = turn.wait_for_next(length)
                     self._turn = turn
                 buffer = self._receive_chunk(hashing, receiver, length)
-                view = buffer.view[:length]
                 chunk_id = self._chunk_id(hashing.chunk_id())
-                if storing is not None:
-                    storing.get()
-                storing = run_beside(self._store_chunk_in_turn, turn, chunk_id, view, buffer.hold())
+                with self._deciding:
+                    self._await_stored(at_once - 1)
+                    self._prepare_for(chunk_id)
+                    storing = run_beside(self._store_chunk, turn, chunk_id, buffer.view[:length], buffer.hold())
+                    self._storing.append((chunk_id, storing))
                 self._turn = None
                 self._give_back_buffer()
-            if storing is not None:
-                storing.get()
+            with self._deciding:
+                self._await_stored(0)
+                if not self._pinned and self._is_late():  # `_pin_late` had to wait
+                    self._pin_all()
         finally:
-            if storing is not None:
-                _join_uninterrupted(storing)  # `abort` must know the blob that it stores
-            with self._storing:  # not in the middle of its work
+            _join_uninterrupted([storing for _, storing in self._storing])  # `abort` must know their blobs
+            with self._deciding:  # not in the middle of its work
                 pinning.kill()
         if pinning.exception is not None:
             raise pinning.exception
+
+    def _is_memory_used(self) -> bool:
+        """Whether the oldest chunk must be stored before another is received. An upload that is alone gets one more."""
+        lent = self._writer.pool.lent_bytes
+        is_alone = lent <= len(self._storing) * limits.CHUNK_BYTES_MAX
+        return lent > limits.BUFFERS_AHEAD_BYTES or (lent == limits.BUFFERS_AHEAD_BYTES and not is_alone)
+
+    def _await_stored(self, left_max: int) -> None:
+        """Wait until at most so many chunks are being stored. Raises the error of one that has failed."""
+        while self._storing and (len(self._storing) > left_max or self._storing[0][1].ready()):
+            self._entries.append(self._storing[0][1].get())
+            self._storing.popleft()
 
     def _receive_chunk(self, hashing: ParallelHasher, receiver: BodyReader, length: int) -> Buffer:
         """Receive the next chunk. Its buffer is kept until `_give_back_buffer`. Raises SlowDown."""
@@ -330,35 +347,47 @@ class PendingContent:
         self._writer.store.intent_open(self.ref_id, self._call.now_ms + limits.INTENT_SECONDS * 1000)
         self._pinned = True
 
-    def _store_chunk_in_turn(self, turn: Turn | None, chunk_id: ChunkId, view: memoryview, release: Release) -> None:
+    def _prepare_for(self, chunk_id: ChunkId) -> None:
+        """Before one of several chunks is stored. They are pinned once there are many, after a time, or when one is
+        there already: that one could lose its last reference before the commit."""
+        if any(chunk_id == other for other, _ in self._storing):  # it is stored only once
+            self._await_stored(0)
+        if not self._pinned:
+            is_long = len(self._entries) + len(self._storing) >= limits.UNPINNED_CHUNKS_MAX
+            if is_long or self._is_late() or self._writer.store.chunks_live([chunk_id], self.ref_id):
+                self._pin_all()
+
+    def _is_late(self) -> bool:
+        return self._age_s() > limits.ATTEMPT_SECONDS_MAX / 2
+
+    def _pin_all(self) -> None:
+        """With the chunks in progress. It is not interrupted, because `abort` must know whether there is an intent."""
+        self._await_stored(0)
+        pinning = run_beside(self._pin_uploaded)
+        _join_uninterrupted([pinning])
+        pinning.get()
+
+    def _store_chunk(self, turn: Turn | None, chunk_id: ChunkId, view: memoryview, release: Release) -> ChunkEntry:
+        """The content does not become pinned meanwhile."""
         try:
-            self._store_chunk(chunk_id, view)
+            if self._pinned:
+                return self._store_pinned(chunk_id, view)
+            if chunk_id not in self._uploaded:
+                self._uploaded[chunk_id] = self._put(chunk_id, view)
+            return ChunkEntry(chunk_id, self._uploaded[chunk_id], len(view))
         finally:
             release()
             if turn is not None:
                 turn.end()
 
-    def _store_chunk(self, chunk_id: ChunkId, view: memoryview) -> None:
-        """Store one of several chunks. They are pinned once there are many, after a time, or when one is there already:
-        that one could lose its last reference before the commit."""
-        with self._storing:
-            if not self._pinned:
-                is_long = len(self._entries) >= limits.UNPINNED_CHUNKS_MAX
-                is_long = is_long or self._age_s() > limits.ATTEMPT_SECONDS_MAX / 2
-                if is_long or self._writer.store.chunks_live([chunk_id], self.ref_id):
-                    self._pin_uploaded()
-            if self._pinned:
-                self._entries.append(self._store_pinned(chunk_id, view))
-                return
-            if chunk_id not in self._uploaded:
-                self._uploaded[chunk_id] = self._put(chunk_id, view)
-            self._entries.append(ChunkEntry(chunk_id, self._uploaded[chunk_id], len(view)))
-
     def _pin_late(self) -> None:
         """Pin the chunks of a slow client, before garbage collection takes them for what a dead writer left."""
-        with self._storing:
-            if self._uploaded and not self._pinned:
-                self._pin_uploaded()
+        with self._deciding:
+            gevent.wait([storing for _, storing in self._storing])
+            if all(storing.successful() for _, storing in self._storing):  # otherwise the upload fails
+                self._await_stored(0)
+                if self._uploaded and not self._pinned:
+                    self._pin_uploaded()
 
     def _pin_uploaded(self) -> None:
         """Open an intent, and publish the chunks uploaded so far."""
@@ -437,6 +466,7 @@ class ObjectWriter:
         admission: UploadAdmission | None = None,
     ) -> None:
         self.admission = admission
+        self.serves_clients = admission is not None
         self.store = store
         self.chunks = chunks
         self.present = ChunkOpener(store, chunks)
@@ -581,14 +611,15 @@ def _abort_quietly(pending: PendingContent) -> None:
         return  # garbage collection and the scrub for orphaned blobs delete what remains
 
 
-def _join_uninterrupted(storing: "AsyncResult[None]") -> None:
-    """Return when `storing` has ended. An exception thrown into the waiting greenlet is raised only then."""
+def _join_uninterrupted(storing: "Sequence[AsyncResult[ChunkEntry] | AsyncResult[None]]") -> None:
+    """Return when all have ended. An exception thrown into the waiting greenlet is raised only then."""
     thrown: BaseException | None = None
-    while not storing.ready():
-        try:
-            storing.wait()
-        except BaseException as error:  # noqa: BLE001 - raised again below, once the chunk is stored
-            thrown = error
+    for each in storing:
+        while not each.ready():
+            try:
+                each.wait()
+            except BaseException as error:  # noqa: BLE001 - raised again below, once the chunks are stored
+                thrown = error
     if thrown is not None:
         raise thrown
 

@@ -8,9 +8,10 @@ from gevent.event import Event
 
 from app.core import limits
 from app.core.errors import Missing, StoreError, Unavailable
+from app.core.limits import MIB
 from app.core.placement.cluster_map import replicated_profile
 from app.runtime.buffers import MemoryBudget
-from app.services.placement.fragments import HedgeBudget, HedgeTiming, SlowDevices, first_successful
+from app.services.placement.fragments import HedgeBudget, HedgeTimer, HedgeTiming, SlowDevices, first_successful
 from tests.support.storage.memory_cluster import placed
 from tests.support.waiting import until
 
@@ -80,12 +81,22 @@ def test_error_other_than_store_error_is_raised() -> None:
         first_successful(1, [(1, broken)], (), Race().patience())
 
 
-def test_reads_earn_hedges_and_a_burst_is_bounded() -> None:
+@pytest.mark.parametrize(("size", "burst"), [(1, 100), (MIB, 100), (8 * MIB, 12)])
+def test_reads_earn_hedges_by_their_bytes_and_a_burst_is_bounded(size, burst) -> None:
     hedges = HedgeBudget()
-    assert sum(hedges.try_spend() for _ in range(1_000)) == limits.HEDGES_AT_ONCE_MAX
-    for _ in range(95):
-        hedges.earn()
-    assert sum(hedges.try_spend() for _ in range(100)) == 9
+    assert sum(hedges.try_spend(size) for _ in range(1_000)) == burst
+    for _ in range(92):
+        hedges.earn(size)
+    assert sum(hedges.try_spend(size) for _ in range(100)) == 9
+
+
+def test_call_that_is_not_behind_is_examined_at_growing_intervals_and_then_hedged_early() -> None:
+    race, behind = Race(), set()
+    timing = HedgeTiming(0.25, bool, pytest.fail, pytest.fail, race.patience(), behind.__contains__)
+    timer = HedgeTimer(timing)
+    assert [(timer.delay_s, timer.expire([1, 2])) for _ in range(2)] == [(0.01, False), (0.02, False)]
+    behind.add(2)
+    assert (timer.delay_s, timer.expire([1, 2]), timer.delay_s, race.late) == (0.04, True, 0.25, [2])
 
 
 def test_a_slow_device_is_remembered_for_a_while() -> None:

@@ -113,8 +113,8 @@ def test_overloaded_devices_are_rarely_late_or_avoided():
 
 def test_early_hedges_leave_half_of_the_budget():
     hedges = HedgeBudget()
-    assert sum(hedges.try_spend_early() for _ in range(1_000)) == limits.HEDGES_AT_ONCE_MAX / 2
-    assert sum(hedges.try_spend() for _ in range(1_000)) == limits.HEDGES_AT_ONCE_MAX / 2
+    assert sum(hedges.try_spend_early(1) for _ in range(1_000)) == 50
+    assert sum(hedges.try_spend(1) for _ in range(1_000)) == 50
 
 
 @pytest.mark.parametrize(("seconds", "delays"), [(1 * MS, [0.01, 0.25]), (0.4, [1.2]), (5.0, [2.0])])

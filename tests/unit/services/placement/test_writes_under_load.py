@@ -4,7 +4,9 @@ import gevent
 import pytest
 
 from app.core import limits
+from app.core.machine_budget import MachineBudget
 from app.core.placement.cluster_map import erasure_coded_profile
+from app.services.placement import store
 from app.services.placement.write_times import WriteTimes
 from tests.support.storage.chunk_stores import payload_of
 from tests.support.storage.memory_cluster import placed
@@ -52,20 +54,29 @@ def test_a_put_has_no_deadline_of_its_own(clock, monkeypatch):
 
 
 def test_writes_that_are_all_slow_are_not_also_sent_to_handoff_devices(clock):
-    times = WriteTimes(clock)
+    times = WriteTimes(clock, domain_of=int)
     assert times.late_after_s() == limits.PUT_HANDOFF_S
     for seconds in (4, 5, 0.01, 60, 6):
         times.record_quorum(seconds)
     assert times.late_after_s() == 15
 
 
-def test_a_loaded_put_waits_for_the_device_that_is_a_little_slower(clock):
+@pytest.mark.parametrize(("is_large", "machine_mib", "unwaited"), [(False, 8192, 0), (True, 256, 0), (True, 8192, 4)])
+def test_loaded_puts_wait_for_the_device_that_stays_a_little_slower(
+    clock, monkeypatch, is_large, machine_mib, unwaited
+):
+    monkeypatch.setattr(store, "machine_budget", lambda: MachineBudget(1, machine_mib * limits.MIB))
+    if is_large:
+        monkeypatch.setattr(limits, "CHUNK_BYTES_MAX", len(DATA))
     with placed(TWO_AND_TWO, 4, now_s=clock) as cluster:
-        writing = put_in(cluster, clock, 1, 1.0, held={4})
+        for number in range(unwaited):
+            assert put_in(cluster, clock, 2 + number, 0.3, held={4}).successful()
+        writing = put_in(cluster, clock, 1, 0.3, held={4})
         assert len(cluster.holding(1)) == 3
         assert not writing.ready()
-        clock.now += 1.0
+        clock.now += 0.3
         writing.get(timeout=30)
+        cluster.devices[4].gate.set()
 
 
 def test_a_device_that_is_far_behind_is_left_to_repair(clock):
