@@ -102,7 +102,11 @@ def test_write_that_needs_a_handoff_gets_one_beyond_the_budget(cluster, monkeypa
 
 def test_read_ends_although_most_of_its_data_fragments_hang(monkeypatch):
     monkeypatch.setattr(limits, "READ_HEDGE_S", 0.01)
-    with placed(PROFILES["coded"], DEVICES, now_s=Clock()) as cluster:
+    clock = Clock()
+    is_behind = RequestsInProgress.is_behind
+    # On a busy machine, the real timer of a hedge expires before the clock has advanced.
+    monkeypatch.setattr(RequestsInProgress, "is_behind", lambda *given: bool(clock.now_s) and is_behind(*given))
+    with placed(PROFILES["coded"], DEVICES, now_s=clock) as cluster:
         cluster.put(1, LENGTH)
         with stalled(cluster, cluster.homes(1)[:3], lambda _: cluster.read(1, LENGTH)) as calls:
             until(lambda: have_ended_later(cluster, calls), 10)
