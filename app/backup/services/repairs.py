@@ -1,28 +1,20 @@
-"""Repairs the data of damaged versions from backups, in place. No attribute changes, so locks are no obstacle.
+"""Repairs the data of damaged versions from backups, in place.
 
 A chunk is found by its hash, in whichever backup has it. Inline data is looked up in each backup, newest first, and is
 verified against the live version.
 """
 
 from collections.abc import Iterator
-from contextlib import suppress
 from dataclasses import replace
 from functools import cached_property
-from typing import Final
+from typing import Final, NamedTuple
 
 from app.backup.rules.manifests import KEY_BYTES
 from app.backup.rules.ports import StoredBackups
 from app.backup.services.access import BackupAccess
-from app.backup.services.chunks import read_chunk
-from app.backup.services.objects import data_key_of, verify_live_object
-from app.core.checksums import hasher
-from app.core.content_checks import verify_inline
-from app.core.errors import Corrupt, DataUnavailable, Missing, S3Error, Unavailable
-from app.core.model import Bucket, BucketId, ChunkEntry, ContentPage, Version
-from app.core.partitions import partition_digest
-from app.core.placement.cluster_map import blob_id_for, chunk_id_for
-from app.ports.metadata import ChunkMove
-from app.ports.storage import BlobName, DiskError
+from app.backup.services.content_repair import REPAIRED, RESTORE_INSTEAD, ContentRepair, beyond_repair
+from app.core.errors import Corrupt, Missing, Unavailable
+from app.core.model import Bucket, BucketId, ChunkEntry
 from app.services.auth.authorization import AuthorizationRequest, require_allowed
 from app.services.census.register import ACKNOWLEDGED, UNREADABLE, LossRegister, LostVersion
 from app.services.census.suspects import VersionAddress
@@ -32,15 +24,10 @@ from app.services.jobs.operations import KeyOutcome, Plan
 from app.services.jobs.records import ABSENT, ALL_BUCKETS, UNCHANGED, UNCHECKED, JobDefinition, Position
 from app.services.jobs.sources import Item, ItemPage, KeySelection, SelectedKeys, SelectedRange, ThenVerified, after_key
 from app.services.lookups import all_buckets
-from app.services.storage.body_hashing import CHUNK_ID_ALGORITHM
-from app.services.storage.chunk_opener import ChunkOpener
-from app.services.storage.content_check import ContentCheck
 from app.services.storage.reader import StoredContent
 
 _ACTION: Final = "RepairFromBackup"
-_REPAIRED: Final = "repaired"
 _QUEUES: Final = (UNREADABLE, ACKNOWLEDGED)
-_RESTORE: Final = "Restore the object instead, without --repair."
 
 
 def prepare_repair(
@@ -76,6 +63,7 @@ class _Repair:
         self._here = self._access.here
         self._store = self._here.store
         self._register = LossRegister(self._store)
+        self._contents = ContentRepair(self._here, services.reader, services.new_objects, dry_run=job.request.dry_run)
         self._names: list[str] | None = None
 
     @cached_property
@@ -122,110 +110,42 @@ class _Repair:
             if (holder := address.find(self._store)) is None:
                 return KeyOutcome(ABSENT)
             version = holder.version
-            services.new_objects.sealing.require_key(version)
             if not version.attributes.is_here:
+                services.new_objects.sealing.require_key(version)
                 return KeyOutcome(UNCHECKED)
             if self._names is None:
                 self._names = [each.name for each in backups.manifests()]
-            outcomes = {
-                outcome
-                for content in services.reader.stored_contents(version)
-                for outcome in self._repair_content(backups, version, content)
-            }
-            if _REPAIRED in outcomes and not self._request.dry_run:
-                verify_live_object(services.reader, services.new_objects.sealing, version, self._here)
+            bucket = self._buckets[version.bucket_id]
+            outcomes = self._contents.repair(bucket, version, _BackedUpData(backups, self._names))
         if not self._request.dry_run and UNCHECKED not in outcomes:
             self._clear_loss(LostVersion(address, 0, ""))
-        return KeyOutcome(next((each for each in (_REPAIRED, UNCHECKED) if each in outcomes), UNCHANGED))
+        return KeyOutcome(next((each for each in (REPAIRED, UNCHECKED) if each in outcomes), UNCHANGED))
 
     def _clear_loss(self, lost: LostVersion) -> None:
         for queue in _QUEUES:
             if self._store.tasks_get(queue, [lost.position]):
                 self._register.remove_versions(queue, [lost])
 
-    def _repair_content(self, backups: StoredBackups, version: Version, content: StoredContent) -> Iterator[str]:
-        page = self._store.content_page(content.ref_id, 0)
-        if page.inline is not None:
-            yield self._repair_inline(backups, version, content, page.inline)
-            return
+
+class _BackedUpData(NamedTuple):
+    """A RepairSource. `names`: of the backups, newest first."""
+
+    backups: StoredBackups
+    names: list[str]
+
+    def chunk(self, entry: ChunkEntry, _: int) -> bytes:
         try:
-            self._services.reader.stored_entries(version, content)
+            return self.backups.block(entry.chunk_id[:KEY_BYTES])
         except Corrupt as error:
-            raise _beyond_repair(f"Its record in the database is damaged ({error}). {_RESTORE}") from error
-        while True:
-            yield from (self._repair_chunk(backups, version, page, entry) for entry in dict.fromkeys(page.chunks))
-            if not page.more:
-                return
-            page = self._store.content_page(content.ref_id, page.page + 1)
+            raise beyond_repair("No backup at this destination has an intact copy of its data.") from error
 
-    def _repair_inline(self, backups: StoredBackups, version: Version, content: StoredContent, data: bytes) -> str:
-        key, is_plain = data_key_of(self._services.new_objects.sealing, version), version.attributes.encryption is None
-        if key is None and not is_plain:
-            return UNCHECKED
-
-        def is_intact(candidate: bytes) -> bool:
-            with suppress(Corrupt):  # a mismatch is the result
-                if is_plain:
-                    verify_inline(candidate, content.size, content.checksum, content.etag)
-                else:
-                    verify_inline(candidate, content.stored_size, None, "")
-                    ContentCheck(version, content, key).update(candidate)
-                return True
-            return False
-
-        if is_intact(data):
-            return UNCHANGED
-        for name in self._names or ():
+    def inline(self, content: StoredContent) -> Iterator[bytes]:
+        for name in self.names:
             try:
-                saved = backups.backup(name).store.content_page(content.ref_id, 0).inline
+                saved = self.backups.backup(name).store.content_page(content.ref_id, 0).inline
             # An older backup may have it; otherwise the version is reported as beyond repair.
             except (Missing, Corrupt):
                 continue
-            if saved is not None and is_intact(saved):
-                if not self._request.dry_run:
-                    self._store.inline_replace(content.ref_id, saved)
-                return _REPAIRED
-        raise _beyond_repair(f"No backup has data that matches the version's checksum. {_RESTORE}")
-
-    def _repair_chunk(self, backups: StoredBackups, version: Version, page: ContentPage, entry: ChunkEntry) -> str:
-        blob_id = self._store.chunks_live([entry.chunk_id], page.ref_id).get(entry.chunk_id)
-        if blob_id is None:
-            raise Missing(f"The database has no record of one of its chunks. {_RESTORE}")
-        if self._is_intact(entry._replace(blob_id=blob_id)):
-            return UNCHANGED
-        try:
-            data = backups.block(entry.chunk_id[:KEY_BYTES])
-        except Corrupt as error:
-            raise _beyond_repair("No backup at this destination has an intact copy of its data.") from error
-        if self._request.dry_run:
-            return _REPAIRED
-        new = self._put(version, page, data)
-        if new.chunk_id != entry.chunk_id:  # its profile is not the one that the object would get now
-            now_ms = self._here.sources.now_ms()
-            self._store.chunk_move(ChunkMove(page.ref_id, page.page, entry, new, uploaded=True, not_before_ms=now_ms))
-        elif self._store.chunk_replace(entry.chunk_id, blob_id, new.blob_id, page.ref_id) is None:
-            self._here.chunks.delete(new.blob_id)
-        return _REPAIRED
-
-    def _put(self, version: Version, page: ContentPage, data: bytes) -> ChunkEntry:
-        """Store a chunk and read it back. The orphan scan removes a blob that is never published."""
-        profiles, hashing = self._services.new_objects.profiles, hasher(CHUNK_ID_ALGORITHM)
-        profile = profiles.options_for(self._buckets[version.bucket_id], version.attributes.storage_class).profile
-        self._here.offload.call(hashing.update, memoryview(data))
-        blob_id = blob_id_for(profile, self._here.sources.new_id())
-        new = ChunkEntry(chunk_id_for(profile, partition_digest(hashing.digest(), page.ref_id)), blob_id, len(data))
-        self._here.chunks.put(BlobName(blob_id, new.chunk_id, page.ref_id), memoryview(data))
-        if not self._is_intact(new):
-            raise DataUnavailable("the repaired data cannot be read back; check the disks")
-        return new
-
-    def _is_intact(self, entry: ChunkEntry) -> bool:
-        try:
-            read_chunk(ChunkOpener(self._store, self._here.chunks), entry, self._here.offload)
-        except (Missing, Corrupt, DataUnavailable, DiskError):
-            return False
-        return True
-
-
-def _beyond_repair(text: str) -> S3Error:
-    return S3Error("InvalidObjectState", text)
+            if saved is not None:
+                yield saved
+        raise beyond_repair(f"No backup has data that matches the version's checksum. {RESTORE_INSTEAD}")
