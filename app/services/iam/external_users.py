@@ -14,8 +14,16 @@ from app.core.cluster.commands import PutExternalUser
 from app.core.cluster.identity_names import digest
 from app.core.cluster.people import EXTERNAL_PATH, ExternalIdentity, Person
 from app.core.cluster.sessions import USER, Party
-from app.core.cluster.state import EXTERNAL_USERS, find_user, is_identity_disabled, why_not_admitted
+from app.core.cluster.state import (
+    EXTERNAL_USERS,
+    find_user,
+    group_names,
+    is_identity_disabled,
+    principal_of_user,
+    why_not_admitted,
+)
 from app.core.errors import S3Error, Unavailable
+from app.core.policy.claims import Claims
 from app.core.policy.document import ACCOUNT_ARN
 from app.services.context import CommandSubmitter
 from app.services.iam.sts import SessionGrant, SessionOptions, seconds_of
@@ -90,6 +98,20 @@ class ExternalUsers:
             raise Unavailable("this node has not yet received the user from the managers")
         refuse_disabled(self.cluster.state(), account, identity)
         return None if why_not_admitted(account, user.external) else user
+
+    def admit_unstored(self, account: Account, identity: ExternalIdentity) -> tuple[User, Claims] | None:
+        """At a read-only site, for a newer statement that changes no group or policy: the user, and the condition keys
+        that the session must carry in place of the stored ones. Otherwise None."""
+        user = find_user(account, identity.person.key)
+        if not self.cluster.state().site.is_read_only or user is None or not _is_news(identity, user.external):
+            return None
+        stated = replace(user, external=identity)
+        old, new = (principal_of_user(account, each) for each in (user, stated))
+        if old.identity != new.identity or old.keys.keys() != new.keys.keys() or why_not_admitted(account, identity):
+            return None
+        if why_not_admitted(account, user.external) or group_names(account, user) != group_names(account, stated):
+            return None
+        return user, {key: values for key, values in new.keys.items() if values != old.keys[key]}
 
     def update(self, account: Account, user: User, identity: ExternalIdentity) -> bool:
         """Store a newer, different statement. Returns whether it was one."""

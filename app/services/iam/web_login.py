@@ -128,14 +128,20 @@ class WebIdentityLogin:
         verified = self._verify(call, account, tokens)
         if problem := why_incomplete(account, verified, self._policy_claim):
             raise S3Error("AccessDenied", problem)
-        user = self._users.admit(account, verified.identity)
+        unstored = self._users.admit_unstored(account, verified.identity)
+        user, carried = unstored or (self._users.admit(account, verified.identity), {})
         if user is None:
             text = f"{verified.identity.name} is not a member of any group that has access. Ask an administrator."
             raise S3Error("AccessDenied", text)
         grant = user_grant(WEB_IDENTITY, account, user, options)
         seconds = min(grant.seconds, _seconds_of(verified.claims))
-        grant = grant._replace(chain=(verified.origin,), seconds=seconds, keys=verified.keys_of(SIGN_IN_CLAIMS))
-        return _response(verified, self._session_issuer.issue(account, grant, options.policy, options.policy_arns))
+        grant = grant._replace(
+            chain=(verified.origin,), seconds=seconds, keys={**carried, **verified.keys_of(SIGN_IN_CLAIMS)}
+        )
+        issued = self._session_issuer.issue(account, grant, options.policy, options.policy_arns)
+        if not carried.keys() <= issued.session.keys.keys():  # too large, so the outdated claims would apply
+            self._users.cluster.state().site.require_writable()
+        return _response(verified, issued)
 
     def _assume_role(
         self, call: RequestContext, role_arn: str, tokens: Tokens, options: SessionOptions

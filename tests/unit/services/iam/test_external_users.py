@@ -11,8 +11,9 @@ from app.adapters.cluster.state_file import StateCodec
 from app.core import limits
 from app.core.cluster import Holder, Who
 from app.core.cluster.people import person_of
+from app.core.cluster.site import FOLLOWER, Site
 from app.core.cluster.state import ServiceTerms
-from app.core.errors import Unavailable
+from app.core.errors import CommandRefused, Unavailable
 from app.core.trusted_date import TrustedDate
 from app.services.cluster.restore_harm import identity_harm
 from app.services.deferred.submitters import owner_of
@@ -283,3 +284,15 @@ def test_cost_of_a_sign_in_and_a_read_does_not_grow_with_the_users(company):
         costs.append(lines_executed(work))
     assert 0 < costs[2] <= costs[1]
     assert company.iam.create(Who("team", "user", "local"), EntityFields())
+
+
+def test_a_follower_admits_a_person_with_another_group_only_if_it_changes_no_permission(company):
+    company.grant(denying(f"{company.issuer.name}:groups", "contractors"))
+    company.sign_in()
+    company.now = replace(company.now, site=Site(FOLLOWER))
+    assert may(company.by(company.sign_in(groups=["design", "chess"])), "design/secret/k")
+    contractor = company.by(company.sign_in(groups=["design", "contractors"]))
+    assert (may(contractor, "design/k"), may(contractor, "design/secret/k")) == (True, False)
+    for groups in (["design", "sales"], ["chess"]):
+        with pytest.raises(CommandRefused, match="read-only"):
+            company.sign_in(groups=groups)
