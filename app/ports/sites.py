@@ -85,6 +85,13 @@ class SiteStore(Protocol):
     def usage(self) -> Usage:
         """The versions and bytes of all buckets that are not retired."""
 
+    def protected_bytes(self, bucket_id: BucketId, owner: str) -> int:
+        """The `snapshot_bytes` of one bucket, or without its id of an account's buckets, that count towards no quota:
+        those of buckets that have snapshots of a follower, or only deleted snapshots."""
+
+    def bucket_retire(self, retired: Bucket) -> None:
+        """As MetadataStore.bucket_delete, for a bucket with only snapshots of a follower. It becomes `retired`."""
+
     def bucket_put(self, bucket: Bucket, named: Sequence[NamedConfig] | None, mark: BucketMark) -> None:
         """Create a bucket, or give the one with this id this name, owner and settings. `bucket.configs` has its new
         mark. `named`: None leaves them. A retired bucket needs no `mark`. Raises Conflict if the name is taken."""

@@ -24,6 +24,7 @@ from app.core.policy.document import SERVICE
 from app.core.s3.buckets import check_bucket_name
 from app.ports.cluster import Cluster, SharedCounters
 from app.ports.metadata import MetadataStore
+from app.ports.sites import SiteStore
 from app.services.context import CommandSubmitter, RequestContext
 from app.services.object_counts import ObjectCounts
 
@@ -218,6 +219,9 @@ class UsageSource(Protocol):
     def owner_usage(self, owner: str, /) -> Usage:
         """The usage of all buckets of an account."""
 
+    def sites(self) -> SiteStore:
+        """Knows the bytes that only the snapshots of a follower hold."""
+
 
 class NoQuotas:
     """For the server's own work, which has no quota."""
@@ -288,6 +292,9 @@ class Quotas:
             store = self._store
             of_bucket = scope.kind == SCOPE_BUCKET
             usage = store.bucket_usage(bucket.bucket_id) if of_bucket else store.owner_usage(bucket.owner)
+            if usage.snapshot_bytes:
+                protected = store.sites().protected_bytes(bucket.bucket_id if of_bucket else b"", bucket.owner)
+                usage = usage._replace(snapshot_bytes=max(0, usage.snapshot_bytes - protected))
             known = self._known[key] = _KnownUsage(now_ms, usage)
         return known
 

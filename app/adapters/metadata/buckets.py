@@ -71,7 +71,7 @@ def lock_mark(db: SqlSession, bucket_id: BucketId) -> bytes | None:
         return None
 
 
-def _begin_change(db: SqlSession, bucket_id: BucketId) -> None:
+def begin_change(db: SqlSession, bucket_id: BucketId) -> None:
     """Lock a bucket whose settings are about to change, and tell its follower. Raises Missing, ReadOnlySite."""
     mark = lock_mark(db, bucket_id)
     site_marks.require_writable(mark)
@@ -84,7 +84,7 @@ def amend(db: SqlSession, bucket_id: BucketId, change: Callable[[Bucket], Bucket
     Raises Missing, and Conflict when versioning would be turned off again: old versions remain. Only a bucket that has
     moved in from a store without versioning can turn it off, once no key has a delete marker.
     """
-    _begin_change(db, bucket_id)
+    begin_change(db, bucket_id)
     before = by_id(db, bucket_id)
     after = change(before)
     if after.versioning is Versioning.OFF is not before.versioning and not _has_moved_in(db, before, after):
@@ -114,18 +114,23 @@ def _has_moved_in(db: SqlSession, before: Bucket, after: Bucket) -> bool:
 
 def delete(db: SqlSession, bucket_id: BucketId) -> None:
     """Delete an empty bucket. Raises Missing, BucketHasSnapshots, and Conflict while it has a version or an upload."""
-    _begin_change(db, bucket_id)
+    begin_change(db, bucket_id)
     delete_rows(db, bucket_id)
 
 
 def delete_rows(db: SqlSession, bucket_id: BucketId) -> None:
     """As `delete`, for a bucket that is locked."""
     _require_no_snapshots(db, bucket_id)
+    require_empty(db, bucket_id)
+    for table in ("bucket_usage", "bucket_config", "bucket"):
+        db.execute(f"DELETE FROM {table} WHERE bucket_id = ?", (bucket_id,))
+
+
+def require_empty(db: SqlSession, bucket_id: BucketId) -> None:
+    """Raises Conflict while the bucket has a version or an upload."""
     for table in ("obj_version", "upload"):
         if db.execute(f"SELECT 1 FROM {table} WHERE bucket_id = ? LIMIT 1", (bucket_id,)).fetchone() is not None:
             raise Conflict(f"the bucket is not empty: {table}")
-    for table in ("bucket_usage", "bucket_config", "bucket"):
-        db.execute(f"DELETE FROM {table} WHERE bucket_id = ?", (bucket_id,))
 
 
 def _require_no_snapshots(db: SqlSession, bucket_id: BucketId) -> None:
@@ -201,7 +206,7 @@ def get_config(db: SqlSession, bucket_id: BucketId, kind: str, name: str) -> byt
 
 def put_config(db: SqlSession, bucket_id: BucketId, kind: str, name: str, document: bytes, limit: int) -> None:
     """Write a configuration. Raises Missing without the bucket, Conflict when it has `limit` others of this kind."""
-    _begin_change(db, bucket_id)
+    begin_change(db, bucket_id)
     ((others,),) = db.execute(
         "SELECT count(*) FROM bucket_config WHERE bucket_id = ? AND kind = ? AND name <> ? AND name <> ''",
         (bucket_id, kind, name),
@@ -216,7 +221,7 @@ def put_config(db: SqlSession, bucket_id: BucketId, kind: str, name: str, docume
 
 def delete_config(db: SqlSession, bucket_id: BucketId, kind: str, name: str) -> None:
     """Delete a configuration. Raises Missing."""
-    _begin_change(db, bucket_id)
+    begin_change(db, bucket_id)
     deleted = db.execute(
         "DELETE FROM bucket_config WHERE bucket_id = ? AND kind = ? AND name = ?", (bucket_id, kind, name)
     )

@@ -24,6 +24,7 @@ from app.core.site_changes import (
     QueuedChange,
     parse_mark,
 )
+from app.core.snapshot_model import ORIGIN_FOLLOWER, BucketHasSnapshots
 from app.ports.metadata import VersionCheck
 from app.ports.sites import KeyState, KeyWrite, MarkedBucket, NamedConfig, Place, VersionWithPage
 
@@ -101,6 +102,15 @@ class SqlSites:
         found = self._read_all(_usage)
         return Usage(sum(each.objects for each in found), sum(each.bytes for each in found))
 
+    def protected_bytes(self, bucket_id: BucketId, owner: str) -> int:
+        if bucket_id:
+            return self._of(bucket_id).read(_protected_bytes, "b.bucket_id", bucket_id)
+        return sum(self._read_all(_protected_bytes, "b.owner", owner))
+
+    def bucket_retire(self, retired: Bucket) -> None:
+        self._register(retired)
+        self._change_bucket(retired.bucket_id, _retire, retired)
+
     def bucket_put(self, bucket: Bucket, named: Sequence[NamedConfig] | None, mark: BucketMark) -> None:
         self._register(bucket)
         self._change_bucket(bucket.bucket_id, _put_bucket, bucket, named, mark.encode())
@@ -119,7 +129,7 @@ class SqlSites:
 
 
 def register_name(db: SqlSession, bucket: Bucket) -> None:
-    """On MySQL. The primary has chosen the partition, and nothing else creates buckets at a follower."""
+    """On MySQL. Nothing else creates buckets at a follower, and the name of a retired bucket is new."""
     if bucket_names.find(db, bucket.name) != partition_of(bucket.bucket_id):
         bucket_names.restore(db, [(bucket.bucket_id, bucket.name)])
 
@@ -253,6 +263,29 @@ def _usage(db: SqlSession) -> Usage:
     return Usage(int(objects), int(size))
 
 
+def _protected_bytes(db: SqlSession, column: str, value: object) -> int:
+    ((size,),) = db.execute(
+        "SELECT coalesce(sum(u.snapshot_bytes), 0) FROM bucket b JOIN bucket_usage u ON u.bucket_id = b.bucket_id "
+        f"WHERE {column} = ? AND u.snapshot_bytes <> 0 AND (b.newest_snapshot = 0 "
+        "OR EXISTS (SELECT 1 FROM snapshot s WHERE s.bucket_id = b.bucket_id AND s.origin = ?))",
+        (value, ORIGIN_FOLLOWER),
+    ).fetchall()
+    return int(size)
+
+
+# The deletion of a bucket at a former follower.
+
+
+def _retire(db: SqlSession, retired: Bucket) -> None:
+    buckets.begin_change(db, retired.bucket_id)
+    statement = "SELECT 1 FROM snapshot WHERE bucket_id = ? AND origin <> ? LIMIT 1"
+    if db.execute(statement, (retired.bucket_id, ORIGIN_FOLLOWER)).fetchone() is not None:
+        raise BucketHasSnapshots("the bucket has snapshots; delete them first")
+    buckets.require_empty(db, retired.bucket_id)
+    _update_bucket(db, retired)
+    _put_named(db, retired.bucket_id, ())
+
+
 # The writes of a follower.
 
 
@@ -265,19 +298,28 @@ def _put_bucket(db: SqlSession, bucket: Bucket, named: Sequence[NamedConfig] | N
     else:
         if found != _RETIRED:
             site_marks.require_mark(found, mark)
-        rival = db.execute("SELECT 1 FROM bucket WHERE name = ? AND bucket_id <> ?", (bucket.name, bucket_id))
-        if rival.fetchone() is not None:
-            raise Conflict(f"the bucket name {bucket.name} is taken")
-        before = buckets.by_id(db, bucket_id)
-        db.execute(
-            "UPDATE bucket SET name = ?, owner = ?, versioning = ?, object_lock = ? WHERE bucket_id = ?",
-            (bucket.name, bucket.owner, bucket.versioning.value, bucket.object_lock, bucket_id),
-        )
-        buckets.write_configs(db, bucket_id, before.configs, bucket.configs)
+        _update_bucket(db, bucket)
     if named is not None:
-        db.execute("DELETE FROM bucket_config WHERE bucket_id = ? AND name <> ''", (bucket_id,))
-        rows = [(bucket_id, *config) for config in named]
-        db.executemany("INSERT INTO bucket_config (bucket_id, kind, name, document) VALUES (?, ?, ?, ?)", rows)
+        _put_named(db, bucket_id, named)
+
+
+def _update_bucket(db: SqlSession, bucket: Bucket) -> None:
+    bucket_id = bucket.bucket_id
+    rival = db.execute("SELECT 1 FROM bucket WHERE name = ? AND bucket_id <> ?", (bucket.name, bucket_id))
+    if rival.fetchone() is not None:
+        raise Conflict(f"the bucket name {bucket.name} is taken")
+    before = buckets.by_id(db, bucket_id)
+    db.execute(
+        "UPDATE bucket SET name = ?, owner = ?, versioning = ?, object_lock = ? WHERE bucket_id = ?",
+        (bucket.name, bucket.owner, bucket.versioning.value, bucket.object_lock, bucket_id),
+    )
+    buckets.write_configs(db, bucket_id, before.configs, bucket.configs)
+
+
+def _put_named(db: SqlSession, bucket_id: BucketId, named: Sequence[NamedConfig]) -> None:
+    db.execute("DELETE FROM bucket_config WHERE bucket_id = ? AND name <> ''", (bucket_id,))
+    rows = [(bucket_id, *config) for config in named]
+    db.executemany("INSERT INTO bucket_config (bucket_id, kind, name, document) VALUES (?, ?, ?, ?)", rows)
 
 
 def _delete_retired(db: SqlSession, bucket_id: BucketId) -> None:

@@ -54,9 +54,10 @@ from app.core.s3.headers import STANDARD, Tags
 from app.core.s3.listing import ListingPage, ListingQuery, ScanBudget, list_page
 from app.core.s3.notifications import NOTIFICATION_CONFIG, WATCH_CONFIG
 from app.core.s3.replication import ACTIVE_CONFIG
+from app.core.s3.retired_buckets import retired
 from app.core.s3.versions import ANY_SEQ, MIGRATION_CONFIG, SHARED_CONFIG, parse_version_id, version_ref_of
 from app.core.s3.xml import XmlNode
-from app.core.snapshot_model import BucketHasSnapshots
+from app.core.snapshot_model import ORIGIN_FOLLOWER, BucketHasSnapshots
 from app.ports.metadata import MetadataStore
 from app.ports.version_reader import VersionReader
 from app.runtime.tasks import take_turn
@@ -276,15 +277,20 @@ class Buckets:
 
     def delete(self, call: RequestContext, name: str, expected_owner: str = "") -> None:
         """Delete an empty bucket, aborting its uploads in progress. Raises BucketNotEmpty while it has any version or
-        delete marker, or a snapshot."""
+        delete marker, or a snapshot. The snapshots of a former follower stay, in a retired bucket."""
         bucket = self.find(call, name, expected_owner, "s3:DeleteBucket")
         if self._store.versions_scan(bucket.bucket_id, b"", None, None, 1):
             raise _not_empty(bucket)
-        if self._store.snapshots_list(bucket.bucket_id):
+        snapshots = self._store.snapshots_list(bucket.bucket_id)
+        if any(snapshot.origin != ORIGIN_FOLLOWER for snapshot in snapshots):
             raise _has_snapshots(bucket)
         self._abort_uploads(bucket.bucket_id)
         try:
-            self._store.bucket_delete(bucket.bucket_id)
+            if snapshots:
+                prefix = f"deleted-{self._sources.new_id()[-3:].hex()}"
+                self._store.sites().bucket_retire(retired(bucket, prefix, call.date, 0))
+            else:
+                self._store.bucket_delete(bucket.bucket_id)
         except BucketHasSnapshots:
             raise _has_snapshots(bucket) from None
         except Conflict:
