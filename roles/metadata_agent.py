@@ -92,6 +92,7 @@ def build(config: InheritedConfig) -> Application:
     authenticator = admin_api.build_authenticator(running, cluster, sealer)
     authenticator.admit = guard.admit
     health = node_health.registry(running, cluster, _readiness(running, deps, sealer, database, guard).conditions)
+    deps = deps._replace(conditions=partial(node_health.recent_conditions, health))
     meter = savings.start(running, store, opened.chunks)
     gc = background.garbage_collector(running, store, opened.chunks, _track_reads(running, store))
     abandoned = uploads.start_expiry(running, store)
@@ -149,13 +150,14 @@ def _start_machine_checks(
 def _background_deps(
     running: WorkerProcess, store: SqlStore, chunks: ChunkStore, cluster: RemoteCluster, sealer: Sealer
 ) -> BackgroundDeps:
-    encryption = background_encryption(
-        running.config.settings, sealer, cluster.state, build_key_services(running, cluster.state)
-    )
+    services = build_key_services(running, cluster.state)
+    encryption = background_encryption(running.config.settings, sealer, cluster.state, services)
     profiles = ProfileSelector(lambda: cluster.state().placement, lambda: cluster.state().tiers)
     remotes, own = remotes_and_own_store(running, cluster, sealer)
     isolated = IsolatedRemotes(remotes, store)
-    return BackgroundDeps(store, chunks, cluster, encryption, isolated, own, profiles, sealer, cluster.read_barrier)
+    return BackgroundDeps(
+        store, chunks, cluster, encryption, isolated, own, profiles, sealer, cluster.read_barrier, services
+    )
 
 
 def _readiness(

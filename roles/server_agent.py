@@ -82,6 +82,7 @@ def build(config: InheritedConfig) -> Application:
     preconditions = partial(_preconditions, binding, declared_buckets.start(running, store, cluster))
     readiness = Readiness(config, store, preconditions, partial(node_health.worker_activity, running))
     health = node_health.registry(running, cluster, readiness.conditions)
+    deps = deps._replace(key_services=key_services, conditions=partial(node_health.recent_conditions, health))
     meter = savings.start(running, store, storage.chunks)
     gc = background.garbage_collector(running, store, storage.chunks, reads)
     disk_paths = storage.disks.known if storage.disks else empty_dict

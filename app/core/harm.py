@@ -17,7 +17,8 @@ UNLOCKED: Final = "unlocked"
 UNENCRYPTED: Final = "unencrypted"
 EXPIRED: Final = "expired"
 OUTDATED: Final = "outdated"
-KINDS: Final = (UNREADABLE, DELETED, PUBLIC, UNRESTRICTED, UNLOCKED, UNENCRYPTED, EXPIRED, OUTDATED)
+UNAVAILABLE: Final = "unavailable"
+KINDS: Final = (UNREADABLE, DELETED, PUBLIC, UNRESTRICTED, UNLOCKED, UNENCRYPTED, EXPIRED, OUTDATED, UNAVAILABLE)
 EXAMPLES_MAX: Final = 10  # of one harm
 NOT_ALLOWED: Final = "HarmNotAllowed"
 """The error code of a refusal."""

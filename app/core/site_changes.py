@@ -12,9 +12,11 @@ from app.core.model import BucketId, Task
 MARK_CONFIG: Final = "site"
 """The kind of the bucket configuration with the mark. No S3 operation reads or writes it."""
 RETIRED_CONFIG: Final = "retired"
-"""The kind of the configuration of a bucket that the primary has deleted. Its document is the time of its removal."""
+"""The kind of the configuration of a bucket that is kept after its deletion. Its document has the time of removal."""
 LINK_HEADER: Final = "x-zapfs-site"
 """Names the call in a request of the other site, and is in every response to one."""
+REPLACED_NOTE: Final = "site/replaced"
+"""Lists the primaries that this site has taken over from."""
 QUEUE_PREFIX: Final = "site changes "
 UNKNOWN_MS: Final = 0
 """The time of a change that stands for all earlier writes to its bucket."""

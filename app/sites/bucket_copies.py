@@ -13,8 +13,8 @@ from app.core import limits
 from app.core.callbacks import do_nothing
 from app.core.errors import Conflict, Missing
 from app.core.model import Bucket, BucketId, Version
-from app.core.s3 import acl
 from app.core.s3.object_lock import COMPLIANCE, active_lock
+from app.core.s3.retired_buckets import retired
 from app.core.site_changes import MARK_CONFIG, RETIRED_CONFIG, RETIRED_MARK, BucketMark
 from app.core.snapshot_model import ORIGIN_FOLLOWER
 from app.core.trusted_date import TrustedDate
@@ -29,7 +29,7 @@ KEPT_MS: Final = 48 * 3_600_000
 SNAPSHOT_MS: Final = 900_000
 _HOUR_MS: Final = 3_600_000
 _SNAPSHOTS_PER_HOUR: Final = 4  # without waiting for SNAPSHOT_MS; a bucket then has fewer than 400
-_NOBODY: Final = "deleted"  # no account has this canonical id
+_LOCKED_REST_SECONDS: Final = 3_600.0  # between two walks over a retired bucket, whose locks may last for years
 
 
 class BucketCopies:
@@ -61,16 +61,9 @@ class BucketCopies:
         return ours, wanted
 
     def _retire(self, bucket: Bucket) -> None:
-        """Policies that name the bucket no longer apply, and no revocation could reach it. So only root may read it."""
-        date = self._snapshots.date()
         kept_ms = KEPT_MS if self._store.bucket_usage(bucket.bucket_id).objects else 0
-        configs = {
-            MARK_CONFIG: RETIRED_MARK.encode(),
-            RETIRED_CONFIG: bucket.configs.get(RETIRED_CONFIG, b"%d %d" % (date.now_ms, date.lock_start_ms + kept_ms)),
-            acl.OWNERSHIP_CONFIG: acl.ownership_document(acl.BUCKET_OWNER_ENFORCED),
-        }
-        name = f"deleted-{self._local.new_name()[:6]}-{bucket.name}"[: limits.BUCKET_NAME_BYTES_MAX].rstrip("-.")
-        self._rows.bucket_put(replace(bucket, name=name, owner=_NOBODY, configs=configs), [], self._mark)
+        prefix = f"deleted-{self._local.new_name()[:6]}"
+        self._rows.bucket_put(retired(bucket, prefix, self._snapshots.date(), kept_ms), [], self._mark)
 
     def preserve(self, bucket: Bucket, keys: Collection[bytes]) -> None:
         """Take a locked snapshot, if one is due, before the current objects of these keys are changed."""
@@ -102,6 +95,7 @@ class RetiredBuckets:
         self._local = local
         self._store = local.store
         self._after: dict[BucketId, tuple[bytes, int | None]] = {}
+        self._due_s: dict[BucketId, float] = {}
 
     def remove_step(self) -> bool:
         """Returns whether more is due. Raises StoreError."""
@@ -109,6 +103,8 @@ class RetiredBuckets:
         has_more = False
         for bucket in configured_buckets(self._store, RETIRED_CONFIG):
             since_ms, until_ms = map(int, bucket.configs[RETIRED_CONFIG].split())
+            if bucket.bucket_id not in self._after and self._local.monotonic() < self._due_s.get(bucket.bucket_id, 0):
+                continue
             if date.is_trusted and until_ms <= date.reached_since(since_ms) and read_pause(self._store) is None:
                 has_more |= self._empty(bucket.bucket_id, date)
         return has_more
@@ -118,7 +114,9 @@ class RetiredBuckets:
         page = self._store.versions_scan(bucket_id, key, seq, None, limits.SWEEP_ROWS)
         removed: dict[bytes, list[int]] = {}
         for version in reversed(page):
-            if not is_compliance_locked(version, date):
+            if is_compliance_locked(version, date):
+                self._due_s[bucket_id] = self._local.monotonic() + _LOCKED_REST_SECONDS
+            else:
                 removed.setdefault(version.key, []).append(version.seq)
         if removed:
             writes = [KeyWrite(key, removed=seqs) for key, seqs in removed.items()]

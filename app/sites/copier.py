@@ -5,7 +5,8 @@ overwritten never disappears, and no old version becomes current. If a version c
 """
 
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass, field, replace
+from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -17,14 +18,11 @@ from app.backup.services.objects import LiveStores
 from app.core import limits
 from app.core.content_checks import verify_inline
 from app.core.encryption import stored_size, xor_ids
-from app.core.errors import CommandRefused, ReadOnlySite, S3Error, StoreError
+from app.core.errors import CommandRefused, Missing, ReadOnlySite, S3Error, StoreError
 from app.core.foreign_text import inert, quoted
-from app.core.model import Attributes, Bucket, Content, Version, Versioning
+from app.core.model import NULL_VERSION, NULL_VERSION_REF, Bucket, Content, Version, Versioning
 from app.core.partitions import beside
-from app.core.s3.headers import STANDARD
 from app.core.s3.inheritance import REPLICATE
-from app.core.s3.object_lock import COMPLIANCE
-from app.core.s3.versions import CLOCK_SKEW_MS
 from app.core.site_changes import BucketMark
 from app.core.trusted_date import TrustedDate
 from app.ports.sites import KeyState, KeyWrite, Place, VersionWithPage
@@ -33,17 +31,17 @@ from app.services.backoff import Backoff
 from app.services.context import SYSTEM
 from app.services.jobs.duplicates import Duplicate, Duplicator
 from app.services.s3.objects import NewObjectBuilder
+from app.services.storage.reader import ObjectReader
 from app.services.storage.writer import ObjectWriter
 from app.sites.bucket_copies import BucketCopies, is_compliance_locked
+from app.sites.key_plans import KeyPlan, followed_attributes, plan_key
 from app.sites.link import LinkFailed
-from app.sites.messages import identity
+from app.sites.locked_versions import LockedVersions
 from app.sites.primary_objects import MeteredLink, PrimaryObject
 
 REQUEST_ID: Final = "follower"
 """Names the uploads of the copier."""
 KEY_ERRORS: Final = (StoreError, S3Error, CommandRefused)
-_SMALL_BYTES_MAX: Final = limits.MIB  # of a key; more is copied in the background
-_SMALL_PARTS_MAX: Final = 8  # each takes a round trip, and every append adds one
 _SMALL_AT_ONCE: Final = 32  # each waits for one round trip
 _LARGE_AT_ONCE: Final = 6  # each has up to four chunks in memory
 _LARGE_WAITING_MAX: Final = 256  # with more, the pass waits too
@@ -61,29 +59,8 @@ class KeyCopierDeps(NamedTuple):
     here: LiveStores
     writer: ObjectWriter
     builder: NewObjectBuilder
-
-
-@dataclass(slots=True)
-class _Plan:
-    """What differs in one key."""
-
-    key: bytes
-    added: list[VersionWithPage] = field(default_factory=list)  # newest first
-    amended: list[Version] = field(default_factory=list)
-    removed: list[int] = field(default_factory=list)
-    changes_head: bool = False
-    must_wait: bool = False  # for the end of a retention, which the primary's clock has reached already
-
-    @property
-    def is_empty(self) -> bool:
-        return not (self.added or self.amended or self.removed)
-
-    @property
-    def is_small(self) -> bool:
-        """Whether a pass can wait for it."""
-        size = sum(version.size for version, _ in self.added)
-        parts = sum(version.part_count for version, _ in self.added)
-        return size <= _SMALL_BYTES_MAX and parts <= _SMALL_PARTS_MAX
+    reader: ObjectReader
+    locked: LockedVersions
 
 
 class KeyFailures:
@@ -150,7 +127,9 @@ class KeyCopier:
         """Return when the transfers in the background have ended."""
         self._large.join()
 
-    def copy(self, bucket: Bucket, states: Sequence[KeyState], arrived: Callable[[bytes], object]) -> set[bytes]:
+    def copy(
+        self, bucket: Bucket, states: Sequence[KeyState], arrived: Callable[[bytes], object], *, is_first_copy: bool
+    ) -> set[bytes]:
         """Returns the keys that have their state now. Large ones continue in the background, and `arrived` gets each
         of them once it has its state. Raises LinkFailed and ReadOnlySite, and StoreError if nothing can be read."""
         bucket_id = bucket.bucket_id
@@ -160,12 +139,12 @@ class KeyCopier:
             widened = [self._with_newer_absent(state, ours[state.key]) for state in due]
             ours |= self._own_states([new for new, old in zip(widened, due, strict=True) if new is not old])
             due = widened
-        date = self._sources.date()
-        plans = self._preserved(bucket, [self._plan(bucket, state, ours[state.key], date) for state in due])
+        plans = [self._plan(bucket, state, ours[state.key], is_first_copy=is_first_copy) for state in due]
+        plans = self._preserved(bucket, [plan for plan in plans if self._has_kept_locked(bucket, plan)])
         done = {plan.key for plan in plans if plan.is_empty}
-        inline: list[_Plan] = []
-        small: list[_Plan] = []
-        large: list[_Plan] = []
+        inline: list[KeyPlan] = []
+        small: list[KeyPlan] = []
+        large: list[KeyPlan] = []
         for plan in plans:
             if plan.is_empty:
                 continue
@@ -202,41 +181,27 @@ class KeyCopier:
         absent = {*theirs.absent, *(version.seq for version in own if version.seq > newest)}
         return theirs if len(absent) == len(theirs.absent) else theirs._replace(absent=tuple(sorted(absent)))
 
-    def _plan(self, bucket: Bucket, theirs: KeyState, ours: KeyState, date: TrustedDate) -> _Plan:
-        plan = _Plan(theirs.key)
-        own = {version.seq: version for version, _ in ours.versions}
-        for stored in theirs.versions:
-            mine = own.get(stored.version.seq)
-            if mine is None or identity(mine) != identity(stored.version):
-                plan.added.append(stored)
-            elif (attributes := self._amended(bucket, mine, stored.version.attributes, date)) != mine.attributes:
-                plan.amended.append(mine._replace(attributes=attributes))
-        for mine in filter(None, map(own.get, theirs.absent)):
-            if not is_compliance_locked(mine, date):
-                plan.removed.append(mine.seq)
-            elif 0 < mine.attributes.lock.until_ms - date.now_ms <= CLOCK_SKEW_MS:
-                plan.must_wait = True
-            else:
-                self._kept(bucket, plan.key)
-        if ours.versions and not plan.is_empty:
-            head = ours.versions[0].version
-            stays = bool(theirs.versions) and identity(theirs.versions[0].version) == identity(head)
-            is_amended = any(version.seq == head.seq for version in plan.amended)
-            plan.changes_head = not head.delete_marker and (is_amended or not stays)
+    def _plan(self, bucket: Bucket, theirs: KeyState, ours: KeyState, *, is_first_copy: bool) -> KeyPlan:
+        date = self._sources.date()
+        plan = plan_key(theirs, ours, date, is_first_copy=is_first_copy)
+        if plan.is_prevented:
+            self._kept(bucket, plan.key)
+        if is_first_copy and ours.versions and any(each.version_id == NULL_VERSION for each, _ in plan.added):
+            with suppress(Missing):  # a null version also replaces one with another number
+                null = self._deps.here.store.version(bucket.bucket_id, plan.key, NULL_VERSION_REF)
+                plan.given_up += [null] if is_compliance_locked(null, date) else []
         return plan
 
-    def _amended(self, bucket: Bucket, mine: Version, theirs: Attributes, date: TrustedDate) -> Attributes:
-        if mine.delete_marker:
-            return mine.attributes
-        attributes = _followed(theirs, mine.attributes)
-        old = mine.attributes.lock
-        is_weaker = theirs.lock.mode != COMPLIANCE or theirs.lock.until_ms < old.until_ms
-        if is_weaker and is_compliance_locked(mine, date):
-            self._kept(bucket, mine.key)
-            return replace(attributes, lock=theirs.lock._replace(mode=old.mode, until_ms=old.until_ms))
-        return attributes
+    def _has_kept_locked(self, bucket: Bucket, plan: KeyPlan) -> bool:
+        try:
+            for version in plan.given_up:
+                self._deps.locked.keep(bucket, version)
+        except KEY_ERRORS as error:
+            self.failures.fail((bucket.bucket_id, plan.key), bucket.name, error)
+            return False
+        return True
 
-    def _preserved(self, bucket: Bucket, plans: list[_Plan]) -> list[_Plan]:
+    def _preserved(self, bucket: Bucket, plans: list[KeyPlan]) -> list[KeyPlan]:
         """The plans that may be carried out. No current object changes without its snapshot."""
         keys = [plan.key for plan in plans if plan.changes_head]
         try:
@@ -247,10 +212,6 @@ class KeyCopier:
                 self.failures.fail((bucket.bucket_id, key), bucket.name, error)
             return [plan for plan in plans if not plan.changes_head]
         return plans
-
-    def _refuse_locked(self, date: TrustedDate, version: Version | None) -> None:
-        if version is not None and is_compliance_locked(version, date):
-            raise CommandRefused("ObjectLocked", "another version with this number has a COMPLIANCE lock here")
 
     # --- versions without chunks
 
@@ -263,7 +224,7 @@ class KeyCopier:
         storage_class = version.attributes.storage_class
         return len(page.inline) <= self._deps.builder.profiles.options_for(bucket, storage_class).inline_bytes
 
-    def _write_together(self, bucket: Bucket, plans: Sequence[_Plan]) -> set[bytes]:
+    def _write_together(self, bucket: Bucket, plans: Sequence[KeyPlan]) -> set[bytes]:
         """In one transaction, or one by one if that fails."""
         try:
             writes = [
@@ -274,7 +235,7 @@ class KeyCopier:
             ]
             if any(write.added for write in writes):
                 self._deps.writer.require_space(limits.INLINE_BYTES_MAX)
-            self._write(bucket, writes)
+            self._write(bucket, writes, plans)
         except KEY_ERRORS as error:
             if len(plans) > 1 and not isinstance(error, ReadOnlySite):
                 return set[bytes]().union(*(self._write_together(bucket, [plan]) for plan in plans))
@@ -282,13 +243,13 @@ class KeyCopier:
             return set()
         return {plan.key for plan in plans}
 
-    def _write(self, bucket: Bucket, writes: Sequence[KeyWrite]) -> None:
-        self._rows.write(bucket.bucket_id, self._mark, writes, partial(self._refuse_locked, self._sources.date()))
+    def _write(self, bucket: Bucket, writes: Sequence[KeyWrite], plans: Sequence[KeyPlan]) -> None:
+        self._rows.write(bucket.bucket_id, self._mark, writes, partial(_refuse_locked, self._sources.date(), plans))
 
     def _with_content(self, bucket: Bucket, stored: VersionWithPage) -> tuple[Version, Content | None]:
         """The version with a content id of this site. Raises Corrupt."""
         version, page = stored
-        attributes = _followed(version.attributes, None)
+        attributes = followed_attributes(version.attributes, None)
         if page is None or page.inline is None or version.delete_marker:
             return version._replace(attributes=attributes), None
         ref_id = beside(self._sources.new_id(), bucket.bucket_id)
@@ -303,11 +264,11 @@ class KeyCopier:
 
     # --- versions with chunks
 
-    def _copy_small(self, bucket: Bucket, plans: Sequence[_Plan]) -> set[bytes]:
+    def _copy_small(self, bucket: Bucket, plans: Sequence[KeyPlan]) -> set[bytes]:
         """All attempts end before an error is raised, so that none overtakes a later state of its key."""
         errors: list[StoreError] = []
 
-        def copy_unless_stopped(plan: _Plan) -> bool:
+        def copy_unless_stopped(plan: KeyPlan) -> bool:
             try:
                 return not errors and self._copy_key(bucket, plan, is_patient=False)
             except (LinkFailed, ReadOnlySite) as error:
@@ -320,7 +281,7 @@ class KeyCopier:
             raise errors[0]
         return {plan.key for plan, attempt in zip(plans, attempts, strict=True) if attempt.get()}
 
-    def _copy_large(self, bucket: Bucket, plan: _Plan, arrived: Callable[[bytes], object]) -> None:
+    def _copy_large(self, bucket: Bucket, plan: KeyPlan, arrived: Callable[[bytes], object]) -> None:
         place = bucket.bucket_id, plan.key
         try:
             with self._large_slots:
@@ -334,22 +295,22 @@ class KeyCopier:
         finally:
             self._running.discard(place)
 
-    def _copy_key(self, bucket: Bucket, plan: _Plan, *, is_patient: bool) -> bool:
+    def _copy_key(self, bucket: Bucket, plan: KeyPlan, *, is_patient: bool) -> bool:
         try:
             for stored in plan.added:
                 if self._is_in_database(bucket, stored):
-                    self._write(bucket, [KeyWrite(plan.key, [self._with_content(bucket, stored)])])
+                    self._write(bucket, [KeyWrite(plan.key, [self._with_content(bucket, stored)])], [plan])
                 else:
-                    self._duplicate(bucket, stored, is_patient=is_patient)
+                    self._duplicate(bucket, plan, stored, is_patient=is_patient)
             if plan.amended or plan.removed:
-                self._write(bucket, [KeyWrite(plan.key, (), plan.amended, plan.removed)])
+                self._write(bucket, [KeyWrite(plan.key, (), plan.amended, plan.removed)], [plan])
         except KEY_ERRORS as error:
             self.failures.fail((bucket.bucket_id, plan.key), bucket.name, error)
             return False
         return True
 
-    def _duplicate(self, bucket: Bucket, stored: VersionWithPage, *, is_patient: bool) -> None:
-        here, writer, builder = self._deps
+    def _duplicate(self, bucket: Bucket, plan: KeyPlan, stored: VersionWithPage, *, is_patient: bool) -> None:
+        here, writer, builder, *_ = self._deps
         version = stored.version
         reader = PrimaryObject(self._link, here, stored.page, is_patient=is_patient)
         duplicator = Duplicator(here.store, reader, writer, builder, shares_chunks=False)
@@ -357,9 +318,9 @@ class KeyCopier:
             bucket,
             version.key,
             version.owner,
-            _followed(version.attributes, None),
+            followed_attributes(version.attributes, None),
             REPLICATE,
-            partial(self._refuse_locked, self._sources.date()),
+            partial(_refuse_locked, self._sources.date(), [plan]),
             ignores_quota=True,
             placed=True,
             site_mark=self._mark.encode(),
@@ -367,17 +328,9 @@ class KeyCopier:
         duplicator.duplicate(self._sources.call(SYSTEM, REQUEST_ID), version, wanted)
 
 
-def _followed(theirs: Attributes, ours: Attributes | None) -> Attributes:
-    """The primary's attributes, except those that each site has for itself: the tier, and where replicas were sent."""
-    if ours is None and theirs.tier is None and not theirs.replication.sent:
-        return theirs
-    storage_class = theirs.storage_class
-    if theirs.tier is not None or (ours is not None and ours.tier is not None):
-        storage_class = STANDARD if ours is None else ours.storage_class
-    return replace(
-        theirs,
-        storage_class=storage_class,
-        tier=None if ours is None else ours.tier,
-        encryption=theirs.encryption if ours is None else ours.encryption,
-        replication=theirs.replication._replace(sent=() if ours is None else ours.replication.sent),
-    )
+def _refuse_locked(date: TrustedDate, plans: Sequence[KeyPlan], version: Version | None) -> None:
+    if version is None or not is_compliance_locked(version, date):
+        return
+    if not any(version.ref_id == kept.ref_id for plan in plans for kept in plan.given_up):
+        text = "another version with this number has a COMPLIANCE lock here; repeat `zapfs backup follow` with its URL"
+        raise CommandRefused("ObjectLocked", text)

@@ -4,7 +4,7 @@ Each site has its own master key. Secrets are encrypted again for each transfer,
 """
 
 import os
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterator
 from dataclasses import replace
 from typing import Final
 
@@ -88,6 +88,19 @@ def _resealed(contents: ClusterState, old: Sealer, new: Sealer, omitted: Collect
     )
 
 
+def access_keys(state: ClusterState) -> Iterator[AccessKey]:
+    """Of all accounts and users."""
+    for account in state.accounts.values():
+        yield from account.keys
+        for user in account.users.values():
+            yield from user.keys
+
+
+def secret_of(key: AccessKey, sealer: Sealer) -> str:
+    """Raises Corrupt."""
+    return sealer.unseal(key.access_key, key.sealed_secret)
+
+
 def fetch_identities(
     link: SiteLink, sealer: Sealer, known: str = "", omitted: Collection[str] = ()
 ) -> tuple[str, ClusterState | None]:
@@ -107,23 +120,43 @@ class IdentityCopier:
         self._local = local
         self._omitted = omitted
         self._turn = Semaphore()
+        self._has_compared_keys = False  # an earlier release may have imported without that
 
     def ensure(self, link: SiteLink, site: Site, digest: str) -> None:
         """On return, the identities in force are at least as new as those of `digest`. Raises StoreError,
         CommandRefused."""
         local = self._local
         with self._turn:
-            if digest in ("", local.site.identities):
+            known = local.site.identities if self._has_compared_keys else ""
+            if digest in ("", known):
                 return
-            digest, contents = fetch_identities(link, local.sealer, local.site.identities, self._omitted)
+            digest, contents = fetch_identities(link, local.sealer, known, self._omitted)
             if contents is None:
                 return
             try:
-                self._import(site, digest, contents)
+                is_shared = self._give_up_shared_keys(site, contents)
+                if is_shared or digest != local.site.identities:
+                    self._import(site, digest, contents)
+                self._has_compared_keys = True
             except CommandRefused as error:
                 if local.site.stamp == site.stamp:
                     raise
                 raise Unavailable("the role of this site has changed during an import of users and keys") from error
+
+    def _give_up_shared_keys(self, site: Site, contents: ClusterState) -> bool:
+        """A key pair that the primary has too must not administer this site. Its name alone proves nothing, because an
+        attacker there could disable the own keys with it. Returns whether there was one."""
+        local = self._local
+        state = local.state
+        own = {key.access_key: key for key in access_keys(state) if key.access_key in state.site.own_keys}
+        shared = [
+            key.access_key
+            for key in access_keys(contents)
+            if key.access_key in own and secret_of(key, local.sealer) == secret_of(own[key.access_key], local.sealer)
+        ]
+        if shared and state.site.stamp == site.stamp:
+            local.share_keys(state.site, shared)
+        return bool(shared)
 
     def _import(self, site: Site, digest: str, contents: ClusterState) -> None:
         commands = self._local.commands

@@ -4,7 +4,7 @@ import ssl
 from collections.abc import Callable
 from contextlib import closing
 from ipaddress import ip_address
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 from urllib.parse import urlsplit
 
 from urllib3.exceptions import HTTPError
@@ -20,6 +20,8 @@ from app.runtime.pem_files import parse_further_authorities
 from app.sites import messages
 from app.sites.messages import Ask, Hello
 
+T = TypeVar("T")
+
 _RESPONSE_BYTES_MAX: Final = 256 * MIB  # above a page of changes, and above the users of the largest control state
 _ERROR_CHARS_MAX: Final = 1_000
 
@@ -30,6 +32,10 @@ class LinkFailed(Unavailable):
 
 class LinkRefused(LinkFailed):
     """The other site does not accept this one. That does not change without an operator."""
+
+
+class LinkUntrusted(LinkFailed):
+    """Something responds at the address, but its certificate is not trusted."""
 
 
 _ERRORS: Final = {403: LinkRefused, 404: Missing, 409: LinkRefused, 502: Corrupt}
@@ -54,6 +60,14 @@ def checked_address(url: str, authorities: str) -> SiteAddress:
         return SiteAddress(f"{parts.scheme}://{parts.netloc}", parse_further_authorities(authorities))
     except ValueError as error:
         raise CommandRefused("InvalidInput", f"The CA file {error}.") from None
+
+
+def refusing(call: Callable[[], T]) -> T:
+    """For a command. A refusal of the other site is one of the command, and is not worth a retry."""
+    try:
+        return call()
+    except LinkRefused as error:
+        raise CommandRefused("InvalidState", f"Nothing was changed: {error}.") from None
 
 
 def _is_loopback(host: str) -> bool:
@@ -99,21 +113,22 @@ class SiteLink:
         except (HTTPError, OSError) as error:
             raise LinkFailed(f"the connection to {url} was lost: {inert(str(error))}") from error
         except Unavailable as error:
-            raise LinkFailed(_short_reason(url, error)) from error
+            raise _failure(url, error) from error
         if response.status != 200:
             text = inert(content[:_ERROR_CHARS_MAX].decode(errors="replace"))
             raise _ERRORS.get(response.status, Unavailable)(f"{url}: {text}")
         return content
 
 
-def _short_reason(url: str, error: Unavailable) -> str:
+def _failure(url: str, error: Unavailable) -> LinkFailed:
     """The errors of urllib3 repeat the address, and name its own classes."""
     cause: BaseException | None = error
     while cause is not None:
         found = next((each for each in (cause, *cause.args) if isinstance(each, ssl.SSLCertVerificationError)), None)
         if found is not None:
-            return f"the certificate of {url} is not trusted ({found.verify_message}); pass its CA with --site-ca-file"
+            text = f"the certificate of {url} is not trusted ({found.verify_message}); pass its CA with --site-ca-file"
+            return LinkUntrusted(text)
         if isinstance(cause, OSError):
-            return f"{url} is unreachable: {cause.strerror or cause}"
+            return LinkFailed(f"{url} is unreachable: {cause.strerror or cause}")
         cause = cause.__cause__ or cause.__context__
-    return inert(str(error))
+    return LinkFailed(inert(str(error)))

@@ -1,11 +1,11 @@
 """Responds to the calls of the other site, in the S3 workers.
 
 A caller proves this site's master key, which lets it start following, or has the key of the link. A follower responds
-to nothing but `hello`, so the key is of no use to an attacker who takes it from the primary.
+to no call for data or keys, so the key is of no use to an attacker who takes it from the primary.
 """
 
 import hmac
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import replace
 from functools import partial
 from typing import Any, Final
@@ -22,13 +22,16 @@ from app.services.isolation import is_isolated
 from app.services.jobs.queue import JobQueue
 from app.services.lookups import read_note
 from app.sites import messages
+from app.sites.fitness import features_of
 from app.sites.identities import FollowedIdentities
 from app.sites.link import checked_address
 from app.sites.local_site import LINK_TOKEN, MASTER_TOKEN, PROBE_NOTE, LocalSite
 from app.sites.messages import ATTACH_PURPOSE, Ask, Hello, ReportResponse
 from app.sites.primary_reads import PrimaryReads
+from app.sites.rivals import note_rival, replaced_primaries
 
 _TOKEN_VALID_MS: Final = 900_000  # the clock skew that signatures tolerate
+UPLOADS_COUNTED_MAX: Final = 100
 _UNKNOWN_LINK: Final = (
     "this site does not know the caller as its second site. It was restored or promoted, has stopped being followed, "
     "or has another follower"
@@ -38,9 +41,12 @@ Handler = Callable[..., object]
 
 
 class LinkServer:
-    """One per worker process."""
+    """One per worker process. `configured`: the features of this site's settings."""
 
-    def __init__(self, local: LocalSite, reads: PrimaryReads, identities: FollowedIdentities) -> None:
+    def __init__(
+        self, local: LocalSite, reads: PrimaryReads, identities: FollowedIdentities, configured: Collection[str]
+    ) -> None:
+        self._configured = configured
         self._local = local
         self._reads = reads
         self._identities = identities
@@ -85,13 +91,16 @@ class LinkServer:
             "attach": self._attach,
             "identities": self._export,
             "compare": self._reads.compare,
+            "states": self._reads.states,
+            "settings": self._reads.settings,
         }
         return _handler(handlers, name)(*ask.arguments)
 
     def _call_with_link_key(self, name: str, ask: Ask) -> object:
-        if name in ("hello", "demote"):
+        of_any_role: dict[str, Handler] = {"hello": self._hello, "demote": self._demote, "rival": self._note_rival}
+        if name in of_any_role:
             self._local.read_barrier()
-            return _handler({"hello": self._hello, "demote": self._demote}, name)(*ask.arguments)
+            return of_any_role[name](*ask.arguments)
         if not self._is_source_of(ask.term):
             self._local.read_barrier()
             if not self._is_source_of(ask.term):
@@ -145,6 +154,8 @@ class LinkServer:
             versions=usage.objects,
             stored_bytes=usage.bytes,
             unfinished=unfinished_work(local),
+            features=features_of(local.state, self._configured),
+            replaced_term=next((each.term for each in replaced_primaries(local) if each.successor == site.term), ""),
         )
 
     def _attach(self, key: bytes, term: str) -> None:
@@ -161,8 +172,8 @@ class LinkServer:
         digest = self._identities.digest(state)
         return digest, None if digest == known else self._identities.export(state, transfer_key)
 
-    def _prepare(self, url: str, authorities: str) -> None:
-        """Before a planned switch: this site must be able to follow the caller."""
+    def _prepare(self, url: str, authorities: str) -> int:
+        """Before a planned switch: this site must be able to follow the caller. Returns its incomplete uploads."""
         local = self._local
         site = local.site
         if (pause := read_pause(local.store)) and pause.lifecycle and has_lifecycle_rules(local.store):
@@ -178,6 +189,7 @@ class LinkServer:
             raise CommandRefused("InvalidInput", f"the primary cannot reach the follower: {error}") from None
         if (found.role, found.term) != (FOLLOWER, site.term):
             raise CommandRefused("InvalidInput", f"{address.url} is not the address of the follower")
+        return len(local.store.uploads_walk(b"", UPLOADS_COUNTED_MAX))
 
     def _report(self, fields: dict[str, Any], revision: int, wants_handover: bool) -> ReportResponse:
         """Store the progress, and begin or end a handover.
@@ -199,7 +211,13 @@ class LinkServer:
             local.apply_marks()
         is_asked = wants_handover and (site.role, site.peer_revision) == (HANDOVER, revision)
         settle_s = 0.0 if local.state.is_single_server else limits.CONTROL_LAG_SECONDS_MAX
-        return ReportResponse(digest, is_asked and not local.rows.marks_other_than(site.mark), settle_s)
+        is_handed_over = is_asked and not local.rows.marks_other_than(site.mark)
+        return ReportResponse(digest, is_handed_over, settle_s, features_of(local.state, self._configured))
+
+    def _note_rival(self) -> None:
+        """The caller is a primary too, and has no proof that it has replaced this one."""
+        if self._local.site.role == PRIMARY:
+            note_rival(self._local, "the other site is a primary too")
 
     def _demote(self, role: str, term: str, complete_ms: int, url: str, authorities: str) -> None:
         """The caller has been promoted."""

@@ -2,9 +2,8 @@
 
 import json
 from base64 import b64decode, b64encode
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import replace
-from time import monotonic
 from typing import Any, Final
 
 from app.adapters.kms.local import Sealer
@@ -22,6 +21,7 @@ from app.sites.link import SiteLink
 from app.sites.messages import from_fields
 
 _MARKING_SECONDS: Final = 5.0  # in one call; later calls mark the remaining buckets
+COMMAND_MARKING_SECONDS: Final = 20.0  # the rest is left to the upkeep
 PROGRESS_NOTE: Final = "site/progress"
 """At a follower, its progress. At a primary, the one that it last reported."""
 PROBE_NOTE: Final = "site/probe"
@@ -39,6 +39,7 @@ class LocalSite:
         sealer: Sealer,
         read_barrier: Callable[[], object],
         http: NodeHttp,
+        monotonic: Callable[[], float],
     ) -> None:
         self.store = store
         self.rows = store.sites()
@@ -46,6 +47,7 @@ class LocalSite:
         self.sealer = sealer
         self.read_barrier = read_barrier
         self.http = http
+        self.monotonic = monotonic
         self.now_ms = commands.now_ms
 
     @property
@@ -81,23 +83,32 @@ class LocalSite:
 
     def begin_following(self, old: Site, new: Site) -> None:
         """Become a follower. Without a root key that the other site lacks, one is generated."""
-        root = self.state.operator
-        own_keys = tuple(key.access_key for key in root.keys if key.access_key in new.own_keys) if root else ()
-        generated: tuple[AccessKey, ...] = ()
-        if not any(key.active for key in (root.keys if root else ()) if key.access_key in own_keys):
-            name = self.commands.identities.access_key()
-            sealed = self.sealer.seal(name, self.commands.identities.secret_key())
-            generated = (AccessKey(name, sealed, created_ms=self.now_ms()),)
-            own_keys = (name, *own_keys)
+        own_keys, generated = self._own_keys_among(new.own_keys)
         following = replace(new, role=FOLLOWER, since_ms=self.now_ms(), queue=self.new_name(), own_keys=own_keys)
         self.replace(old, following, generated)
+
+    def share_keys(self, old: Site, shared: Collection[str]) -> None:
+        """These root keys no longer belong to this follower alone. If no other does, one is generated."""
+        own_keys, generated = self._own_keys_among(set(old.own_keys).difference(shared))
+        self.replace(old, replace(old, own_keys=own_keys), generated)
+
+    def _own_keys_among(self, names: Collection[str]) -> tuple[tuple[str, ...], tuple[AccessKey, ...]]:
+        """The value of Site.own_keys, and the keys that were generated for it."""
+        root = self.state.operator
+        keys = [key for key in root.keys if key.access_key in names] if root else []
+        own_keys = tuple(key.access_key for key in keys)
+        if any(key.active for key in keys):
+            return own_keys, ()
+        name = self.commands.identities.access_key()
+        sealed = self.sealer.seal(name, self.commands.identities.secret_key())
+        return (name, *own_keys), (AccessKey(name, sealed, created_ms=self.now_ms()),)
 
     def apply_marks(self, seconds: float = _MARKING_SECONDS) -> bool:
         """Give the buckets the mark of this site's role. False if that is not certain yet for all that existed before.
 
         Marks are read before the control state, and are replaced only if they are unchanged. So a process that is
         paused or outdated cannot undo a later role."""
-        deadline_s = monotonic() + seconds
+        deadline_s = self.monotonic() + seconds
         site = self.site
         differing = self.rows.marks_other_than(site.mark)
         if not differing:
@@ -107,7 +118,7 @@ class LocalSite:
             return False
         is_certain = True
         for seen in differing:
-            if monotonic() > deadline_s:
+            if self.monotonic() > deadline_s:
                 return False
             is_certain &= self.rows.mark_replace(seen, site.mark, is_source=site.role != FOLLOWER)
         return is_certain

@@ -56,6 +56,8 @@ class Hello(NamedTuple):
     versions: int
     stored_bytes: int
     unfinished: str  # work that prevents a planned switch; "" for none
+    features: tuple[str, ...] | None = None  # see fitness.py; None from release 0.6.0
+    replaced_term: str = ""  # of the primary that it took over from, unless it has had another follower since
 
 
 class PassCursor(NamedTuple):
@@ -87,6 +89,7 @@ class ReportResponse(NamedTuple):
     identities: str
     is_handed_over: bool  # no bucket accepts writes
     settle_s: float  # how long a gateway may still create buckets after that
+    features: tuple[str, ...] | None = None  # as in Hello
 
 
 class FollowedBucket(NamedTuple):

@@ -16,7 +16,7 @@ from app.core.cluster.site import Site
 from app.core.errors import Missing, Unavailable
 from app.core.model import BucketId, ChunkEntry, RefId
 from app.core.site_changes import MARK_CONFIG, QUEUE_PREFIX, RETIRED_CONFIG, QueuedChange
-from app.ports.sites import Place
+from app.ports.sites import KeyState, Place
 from app.runtime.tasks import ThreadPool, take_turn
 from app.runtime.telemetry.tolerated import warn
 from app.services.lookups import read_note
@@ -60,7 +60,8 @@ class PrimaryReads:
             "parts": self._parts,
             "page": lambda ref_id, number: messages.page_row(self._store.content_page(ref_id, number)),
             "chunk": lambda *entry: read_chunk(self._opener, ChunkEntry(*entry), self._offload),
-            "tiered": self._tiered,
+            "tiered": self._stored,
+            "stored": lambda place, start, length: self._stored(place, None, start, length),
         }
 
     # --- the queue
@@ -176,18 +177,34 @@ class PrimaryReads:
         if bucket.configs.get(MARK_CONFIG) != mark.encode() and not self._local.apply_marks():
             raise Unavailable("the changes of this bucket are not queued yet")
 
+    # --- the preview of a site that is about to follow
+
     def compare(self, places: Sequence[tuple[BucketId, bytes, int]]) -> list[Row | None]:
-        """The identity of the version at each place, None where there is none."""
-        wanted: dict[Place, set[int]] = {}
-        for bucket_id, key, seq in places:
-            wanted.setdefault((bucket_id, key), set()).add(seq)
-        take_turn(len(wanted))
+        """The identity of the version at each place, None where there is none. Release 0.6.0 asks for this."""
         found = {
             (state.bucket_id, state.key, version.seq): messages.identity(version)
-            for state in self._rows.key_states(wanted, with_data=False)
+            for state in self._states_at(places)
             for version, _ in state.versions
         }
         return [found.get(place) for place in places]
+
+    def states(self, places: Sequence[tuple[BucketId, bytes, int]]) -> list[Row]:
+        """The keys of these places with their versions, as in a ChangesPage but without data."""
+        return [messages.key_row(state) for state in self._states_at(places)]
+
+    def settings(self, bucket_ids: Sequence[BucketId]) -> list[Row | None]:
+        """Of each bucket, None where there is none."""
+        return [self._settings(bucket_id, with_named=True) for bucket_id in bucket_ids]
+
+    def _states_at(self, places: Sequence[tuple[BucketId, bytes, int]]) -> list[KeyState]:
+        """A retired bucket is not followed, so its versions count as absent."""
+        live = {each for each in {place[0] for place in places} if self._settings(each, with_named=False)}
+        wanted: dict[Place, set[int]] = {}
+        for bucket_id, key, seq in places:
+            if bucket_id in live:
+                wanted.setdefault((bucket_id, key), set()).add(seq)
+        take_turn(len(wanted))
+        return self._rows.key_states(wanted, with_data=False)
 
     # --- data
 
@@ -198,12 +215,12 @@ class PrimaryReads:
             for part in self._store.parts_scan(upload_id, after_number, min(limit, limits.LIST_KEYS_MAX))
         ]
 
-    def _tiered(self, place: tuple[BucketId, bytes, int], ref_id: RefId, start: int, length: int) -> bytes:
-        """Stored bytes of a version, wherever they are."""
+    def _stored(self, place: tuple[BucketId, bytes, int], ref_id: RefId | None, start: int, length: int) -> bytes:
+        """Stored bytes of a version, wherever they are. Without `ref_id`, of whichever version has this place."""
         bucket_id, key, seq = place
         (state,) = self._rows.key_states({(bucket_id, key): {seq}}, with_data=False)
-        version = next((each for each, _ in state.versions if each.ref_id == ref_id), None)
-        if version is None:
+        version = next((each for each, _ in state.versions if each.seq == seq and not each.delete_marker), None)
+        if version is None or ref_id not in (None, version.ref_id):
             raise Missing("the version was deleted or replaced")
         with closing(self._reader.read_stored(version, start, min(length, limits.CHUNK_BYTES_MAX))) as pieces:
             return b"".join([bytes(piece) for piece in pieces])

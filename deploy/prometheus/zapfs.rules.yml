@@ -277,18 +277,20 @@ groups:
           runbook_url: docs/reference/monitoring.md#objects-are-at-risk
 
       - alert: ZapfsFollowerIncomplete
-        expr: max by (job, code) (zapfs_condition{code=~"follower_keys_failing|follower_differs"})
+        expr: >-
+          max by (job, code)
+          (zapfs_condition{code=~"follower_keys_failing|follower_differs|follower_unfit|site_clocks_differ"})
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "Objects differ between {{ $labels.job }} and its second site"
+          summary: "The second site of {{ $labels.job }} is not a complete substitute"
           description: >-
-            The follower cannot copy some keys, or its comparison has found differences. `zapfs backup follow` names a
-            key and the reason.
+            The follower cannot copy some keys, has found differences, or could not take over without harm.
+            `zapfs backup follow` names the reason.
           runbook_url: docs/reference/monitoring.md#objects-are-at-risk
 
       - alert: ZapfsFailoverUnfinished
-        expr: max by (job, code) (zapfs_condition{code=~"former_primary_writable|site_demoted"})
+        expr: max by (job, code) (zapfs_condition{code=~"former_primary_writable|site_demoted|two_primaries"})
         for: 5m
         labels: {severity: warning}
         annotations:

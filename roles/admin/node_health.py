@@ -7,6 +7,7 @@ from time import monotonic
 from typing import Final
 
 from app.api.admin.probes import Probes
+from app.core import limits
 from app.core.health.conditions import Condition
 from app.core.health.verdict import SHARDS
 from app.operations.clock import now_ms
@@ -33,6 +34,11 @@ def registry(running: WorkerProcess, cluster: Cluster, readiness: Publisher) -> 
         partial(running.log.failure, "health check failed"),
         lambda: active_silences(cluster.state(), now_ms()),
     )
+
+
+def recent_conditions(health: HealthRegistry) -> Sequence[Condition]:
+    """All conditions of the process. Costly checks that have just passed are not repeated."""
+    return health.verdict(limits.HEALTH_REUSE_SECONDS).conditions
 
 
 def worker_activity(running: WorkerProcess) -> object:

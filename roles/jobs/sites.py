@@ -8,8 +8,9 @@ from typing import TYPE_CHECKING, Final
 from app.api.admin.site import site_endpoints
 from app.core.cluster.site_status import SiteStatus, follower_conditions, role_conditions
 from app.core.health.conditions import Condition
-from app.core.site_changes import MARK_CONFIG, QUEUE_PREFIX
+from app.core.site_changes import MARK_CONFIG, QUEUE_PREFIX, REPLACED_NOTE
 from app.runtime.telemetry.metrics import Readings
+from app.services.lookups import has_note
 from app.services.snapshots.admin import Snapshots
 from roles.jobs.transfers import BackgroundDeps, Transfers
 from roles.node.components import Component
@@ -66,7 +67,7 @@ class SecondSite:
         store = self._deps.store
         has_leftovers = store.buckets_configured(MARK_CONFIG, "", 1) or store.has_tasks(QUEUE_PREFIX)
         self._search_s = monotonic() + _LEFTOVER_SECONDS
-        return self._admin if has_leftovers else None
+        return self._admin if has_leftovers or has_note(store, REPLACED_NOTE) else None
 
     def _status(self, *, is_detailed: bool = False) -> SiteStatus:
         if self._is_in_use():
@@ -74,7 +75,7 @@ class SecondSite:
         return SiteStatus()
 
     def _conditions(self) -> Iterator[Condition]:
-        if self._deps.cluster.state().site.role:
+        if self._is_in_use():
             yield from follower_conditions(self._status())
 
     def _gauges(self) -> Readings:

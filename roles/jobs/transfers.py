@@ -1,6 +1,6 @@
 """Builds the services with which background tasks write local objects and send them to other S3 servers."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
 from app.adapters.kms.local import Sealer
@@ -8,10 +8,12 @@ from app.adapters.read_sockets import ReadSocket
 from app.adapters.shared_counters import OldestReads
 from app.backup.services.objects import LiveStores
 from app.core import limits
-from app.core.callbacks import do_nothing
+from app.core.callbacks import do_nothing, empty_tuple
+from app.core.health.conditions import Condition
 from app.operations.clock import CLOCK_AND_IDS
 from app.operations.node.data_dir import DataDir
 from app.ports.cluster import Cluster
+from app.ports.key_services import KeyServices
 from app.ports.metadata import MetadataStore
 from app.ports.remotes import Remotes, RemoteStore
 from app.ports.storage import ChunkStore
@@ -22,6 +24,7 @@ from app.services.auth.acls import AclResolver
 from app.services.auth.authentication import AccountDirectory
 from app.services.auth.authorization import Authorizer
 from app.services.census.suspects import FailedReads
+from app.services.kms import NO_KEY_SERVICES
 from app.services.limits import Quotas
 from app.services.s3.objects import NewObjectBuilder, Objects
 from app.services.storage.encryption import ObjectEncryption
@@ -44,6 +47,8 @@ class BackgroundDeps(NamedTuple):
     profiles: ProfileSelector
     sealer: Sealer
     read_barrier: Callable[[], object] = do_nothing  # brings the control state up to date
+    key_services: KeyServices = NO_KEY_SERVICES
+    conditions: Callable[[], Iterable[Condition]] = empty_tuple  # of this node's health
 
 
 class Transfers(NamedTuple):

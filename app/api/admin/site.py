@@ -29,6 +29,9 @@ class SiteShape(Shape):
     `failure`: of one of the `failing_keys`. `compared_ms`: when the last comparison of all buckets began;
     `differences`: those found since, and `difference` the last of them. `bytes_per_s`: the follower's limit, 0 for
     none. `versions`, `stored_bytes`: of this site. `total_versions`, `total_bytes`: of the primary at `compared_ms`.
+    `can_take_over`: whether a switch now would do no harm: yes, no, unchecked (as with a site of release 0.6.0), or an
+    empty string without a follower. `obstacles`: the follower's faults and missing settings. `clock_difference_s`: by
+    which the primary's clock is ahead; 0 within 10 s. `rival`: why the other site may accept writes too.
     """
 
     role: str
@@ -56,6 +59,18 @@ class SiteShape(Shape):
     stored_bytes: int
     total_versions: int
     total_bytes: int
+    can_take_over: str
+    obstacles: list[str]
+    clock_difference_s: int
+    rival: str
+
+
+class SiteAddressShape(Shape):
+    """How this site reaches the other. `url`: its S3 endpoint. `authorities`: further certificates to trust, as PEM.
+    A field that is omitted stays as it is."""
+
+    url: str = ""
+    authorities: str | None = Field(default=None, max_length=REMOTE_CERTIFICATES_CHARS_MAX)
 
 
 class SiteRateShape(Shape):
@@ -93,6 +108,7 @@ class SitePreviewShape(Shape):
     shows when it is done. `evidence`: the state of the primary. `complete_ms`: as in the status. `generated_key`: the
     access key that was generated to administer this follower. `unfollowed_keys`: root access keys of the primary that
     never leave it. `pauses_lifecycle`: lifecycle rules and garbage collection are paused after a forced promotion.
+    `is_unchecked`: the other site runs release 0.6.0, so the settings of the two were not compared.
     """
 
     harm: list[HarmShape]
@@ -102,6 +118,7 @@ class SitePreviewShape(Shape):
     generated_key: str
     unfollowed_keys: list[str]
     pauses_lifecycle: bool
+    is_unchecked: bool
 
 
 class SiteActions(Protocol):
@@ -112,6 +129,8 @@ class SiteActions(Protocol):
     def follow(self, request: FollowRequest) -> SitePreview: ...
 
     def set_rate(self, bytes_per_s: int) -> None: ...
+
+    def set_address(self, url: str, authorities: str | None) -> None: ...
 
     def compare(self) -> None: ...
 
@@ -126,7 +145,8 @@ def site_endpoints(actions: Callable[[], SiteActions], status: Callable[[], Site
     `actions` is called for each change, so that other installations need not load its code."""
 
     def show(_: AdminRequest) -> SiteShape:
-        return SiteShape(**status()._asdict())
+        found = status()
+        return SiteShape(**found._asdict() | {"obstacles": list(found.obstacles)})
 
     def follow(request: AdminRequest) -> SitePreviewShape:
         if not request.call.caller.root:  # the operator of the other site decides who is root here
@@ -146,6 +166,11 @@ def site_endpoints(actions: Callable[[], SiteActions], status: Callable[[], Site
     def limit(request: AdminRequest) -> None:
         actions().set_rate(request.body.bytes_per_s)
 
+    def move(request: AdminRequest) -> None:
+        if not request.call.caller.root:  # whoever responds at the address gets the key of the link
+            raise S3Error("AccessDenied", "Only the root user can change the address of the other site.")
+        actions().set_address(request.body.url, request.body.authorities)
+
     def compare(_: AdminRequest) -> None:
         actions().compare()
 
@@ -158,6 +183,7 @@ def site_endpoints(actions: Callable[[], SiteActions], status: Callable[[], Site
         ("POST", _SITE + "/follow", "FollowSite", "Follow another site.", follow, FollowShape, SitePreviewShape),
         ("POST", _SITE + "/promote", "PromoteSite", "Promote this site.", promote, PromoteSiteShape, SitePreviewShape),
         ("PUT", _SITE + "/rate", "PutSiteRate", "Limit the rate of this follower.", limit, SiteRateShape, None),
+        ("PUT", _SITE + "/address", "PutSiteAddress", "Set the other site's address.", move, SiteAddressShape, None),
         ("POST", _SITE + "/comparison", "CompareSite", "Compare this follower with the primary.", compare, None, None),
         ("DELETE", _SITE, "ForgetSite", "Forget the second site of this primary.", stop, None, None),
     )
@@ -183,4 +209,5 @@ def _preview_shape(preview: SitePreview, request: AdminRequest) -> SitePreviewSh
         generated_key=preview.generated_key,
         unfollowed_keys=list(preview.unfollowed_keys),
         pauses_lifecycle=preview.pauses_lifecycle,
+        is_unchecked=preview.is_unchecked,
     )

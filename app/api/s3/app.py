@@ -279,7 +279,8 @@ class S3Application:
             raise parse_error
         effective = _with_checked_headers(effective)
         call = self._request_context(state, effective, secure)
-        if request.method not in ("GET", "HEAD", "OPTIONS"):
+        # Each site has its own uploads, so a read-only one may abort them.
+        if request.method not in ("GET", "HEAD", "OPTIONS") and operation.name != "AbortMultipartUpload":
             self._middleware.admit_write()
             call = call.at(self._sources.date())
         if operation.name == operations.LISTEN and operation.name not in self._handler_table.handlers:

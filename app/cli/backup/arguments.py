@@ -118,12 +118,14 @@ def _add_remote_prune(prune: argparse.ArgumentParser) -> None:
 def _add_follow(verbs: Any, connection: argparse.ArgumentParser) -> None:
     text = "make this installation a read-only copy of another site, or show the status of the two"
     follow = _parser(verbs, "follow", text, connection)
-    follow.add_argument("primary", nargs="?", metavar="URL", help="the S3 endpoint of the site to follow")
+    follow.add_argument(
+        "primary", nargs="?", metavar="URL", help="the S3 endpoint of the site to follow, or its new address"
+    )
     follow.add_argument(
         "--recovery-file", type=Path, metavar="FILE", help="the primary's recovery file; - reads standard input"
     )
     _add_key_file(follow, "the primary's master key file, instead of its recovery file")
-    follow.add_argument("--site-ca-file", metavar="FILE", help="additional certificates (PEM) to trust for URL")
+    follow.add_argument("--site-ca-file", metavar="FILE", help="additional certificates (PEM) for the other site")
     follow.add_argument("--rate", metavar="SIZE", help="the most bytes per second to read from the primary; 0 for all")
     follow.add_argument("--dry-run", action="store_true", help="only show what this site would lose")
     follow.add_argument(

@@ -20,7 +20,7 @@ from app.cli.output import (
 )
 from app.core.cluster.site import FOLLOWER, FORMER, HANDOVER
 from app.core.error_details import NO_GATEWAY
-from app.core.harm import Harm, consent_flag, parse_kinds
+from app.core.harm import DELETED, OUTDATED, Harm, consent_flag, parse_kinds
 from app.core.model import iso_time
 from app.core.sizes import parse_size
 from app.runtime import pem_files
@@ -34,6 +34,7 @@ _PAUSED: Final = (
     "the promotion pauses lifecycle rules and garbage collection: review the rules, which came from the other site, "
     "and then run `zapfs admin gc resume`"
 )
+_UNCHECKED: Final = "the other site runs release 0.6.0, so check yourself that this one has its settings"
 Json = Mapping[str, Any]
 
 
@@ -55,8 +56,9 @@ def is_read_only(status: Json | None) -> bool:
 
 def status_lines(status: Json) -> list[str]:
     """The fields that have something to say."""
+    rival = status.get("rival", "")  # releases up to 0.6.0 lack the fields that are read with `get`
     if not status["role"]:
-        return ["this installation has no second site"]
+        return ["this installation has no second site", *([f"warning: {rival}"] if rival else [])]
     fields = {"role": status["role"], "other site": status["other_site"]}
     if status["is_first_copy"] and status["role"] == FOLLOWER:
         fields["first copy"] = _first_copy(status)
@@ -64,11 +66,15 @@ def status_lines(status: Json) -> list[str]:
         fields["first copy"] = "in progress"
     elif status["role"] == FORMER or status["is_forced"]:
         fields["promoted with writes up to"] = iso_time(status["complete_ms"]) if status["complete_ms"] else "unknown"
-    else:
+    elif status["complete_ms"]:
         fields["complete up to"] = f"{iso_time(status['complete_ms'])} ({status['lag_s']} s ago)"
+    else:
+        fields["complete up to"] = "unknown"
     if status["compared_ms"] and not status["is_first_copy"]:
         outcome = f"{status['differences']} differences" + (", running" if status["is_comparing"] else "")
         fields["last comparison"] = f"{iso_time(status['compared_ms'])}, {outcome}"
+    fields["follower can take over"] = _fitness(status)
+    fields["two primaries"] = rival
     fields["difference"] = status["difference"]
     fields["rate limit"] = status["bytes_per_s"] and f"{format_size(status['bytes_per_s'])}/s"
     fields["failing keys"] = status["failing_keys"] and f"{status['failing_keys']}; {status['failure']}"
@@ -81,6 +87,14 @@ def status_lines(status: Json) -> list[str]:
     return format_fields({name: value for name, value in fields.items() if value})
 
 
+def _fitness(status: Json) -> str:
+    verdict: str = status.get("can_take_over", "")
+    reasons = list(status.get("obstacles", ()))
+    if apart_s := status.get("clock_difference_s"):
+        reasons.append(f"the clocks of the sites differ by {abs(apart_s)} s")
+    return "; ".join([verdict, *reasons])
+
+
 def _first_copy(status: Json) -> str:
     versions = f"{status['versions']} of {max(status['versions'], status['total_versions'])} versions"
     total = format_size(max(status["stored_bytes"], status["total_bytes"]))
@@ -91,8 +105,11 @@ def follow(client: AdminClient, given: argparse.Namespace) -> int:
     """Returns the exit code. Raises CannotStart, OSError and ValueError too."""
     _check_follow_options(given)
     rate = None if given.rate is None else _parse_rate(given.rate)
-    if given.primary:
+    if given.recovery_file or given.master_key_file:
         return _start(client, given, rate or 0)
+    if given.primary or given.site_ca_file:
+        authorities = {"authorities": _common_fields(given)["authorities"]} if given.site_ca_file else {}
+        client.request("PUT", f"{_PATH}/address", {"url": given.primary or "", **authorities})
     if given.stop:
         client.request("DELETE", _PATH)
     if rate is not None:
@@ -106,11 +123,12 @@ def follow(client: AdminClient, given: argparse.Namespace) -> int:
 
 def _check_follow_options(given: argparse.Namespace) -> None:
     has_keys = given.recovery_file or given.master_key_file
-    if given.primary and not has_keys:
+    needs_keys = given.dry_run or given.allow
+    if given.primary and needs_keys and not has_keys:
         raise ValueError("the primary's --recovery-file or --master-key-file is needed")
     if given.primary and (given.stop or given.compare):
         raise ValueError("--stop and --compare take no address")
-    if not given.primary and (has_keys or given.dry_run or given.allow or given.site_ca_file):
+    if not given.primary and (has_keys or needs_keys):
         raise ValueError("the S3 endpoint of the primary is missing")
 
 
@@ -233,7 +251,9 @@ def promote(client: AdminClient, given: argparse.Namespace) -> int:
 
 def _promotion_lines(preview: Json) -> list[str]:
     if preview["is_planned"]:
-        return [f"planned switch: {preview['evidence']}, so no write is lost"]
+        is_harmless = all(harm["kind"] in (DELETED, OUTDATED) for harm in preview["harm"])  # as for incomplete uploads
+        outcome = "so no write is lost" if is_harmless else "but this site cannot take over without harm"
+        return [f"planned switch: {preview['evidence']}, {outcome}", *[_UNCHECKED] * preview.get("is_unchecked", False)]
     complete = [f"every write before {iso_time(preview['complete_ms'])} is here"] if preview["complete_ms"] else []
     paused = [_PAUSED] if preview.get("pauses_lifecycle") else []  # releases up to 0.6.0 lack the field
     return [f"forced promotion: {preview['evidence']}", *complete, *paused]

@@ -555,6 +555,13 @@ FORMER_PRIMARY_WRITABLE: Final = ConditionKind(
     "the former primary has not learned of the promotion, so it accepts writes too if it runs",
     "keep clients away from it until this site reaches it. If it is lost for good, run `zapfs backup follow --stop`",
 )
+TWO_PRIMARIES: Final = ConditionKind(
+    "two_primaries",
+    WARNING,
+    "both sites may accept writes",
+    "direct all clients to one site, and let the other follow it with `zapfs backup follow`; see "
+    "docs/reference/second-site.md",
+)
 SITE_DEMOTED: Final = ConditionKind(
     "site_demoted",
     WARNING,
@@ -591,6 +598,18 @@ FOLLOWER_DIFFERS: Final = ConditionKind(
     WARNING,
     "the follower has found objects that differ from the primary's",
     "check both sites for damage or a break-in, then run `zapfs backup follow --compare` at the follower",
+)
+FOLLOWER_UNFIT: Final = ConditionKind(
+    "follower_unfit",
+    WARNING,
+    "the follower cannot take over without harm",
+    "run `zapfs backup promote --dry-run` and `zapfs admin check` at the follower, and fix what they list",
+)
+SITE_CLOCKS_DIFFER: Final = ConditionKind(
+    "site_clocks_differ",
+    WARNING,
+    "the clocks of the two sites differ",
+    "synchronize the clocks of both sites, for example with NTP",
 )
 STATE_ROLLED_BACK: Final = ConditionKind(
     "state_rolled_back",

@@ -221,6 +221,20 @@ class ObjectEncryption:
         wrapped = wrap_data_key(wrapping.material, wrapping.version, binding, self._random(SEAL_ID_BYTES), data_key)
         return encryption._replace(wrapped=wrapped, origin=origin)
 
+    def under_first_material(self, version: Version, key_name: str) -> Encryption:
+        """The encryption of a version under SSE-S3 or SSE-KMS, with its data key wrapped by the oldest material of the
+        server's key, or of this KMS key. Raises KMS.*, Corrupt."""
+        encryption = version.attributes.encryption
+        assert encryption is not None
+        data_key = self._data_key(encryption, version.bucket_id, version.key, None)
+        if encryption.scheme == SSE_S3:
+            material = self._keyring.server_key_version(0)
+        else:
+            material = self._keyring.kms_key_version(key_name, 0)
+            encryption = encryption._replace(key_id=key_name)
+        binding = KeyBinding(encryption.scheme, version.bucket_id, version.key, encryption.context)
+        return encryption._replace(wrapped=wrap_data_key(material, 0, binding, self._random(SEAL_ID_BYTES), data_key))
+
     # --- uploads
 
     def for_part(self, call: RequestContext, upload: Upload) -> OpenedEncryption | None:

@@ -22,7 +22,7 @@ class SitePair:
     def __init__(self, root: Path, patch: pytest.MonkeyPatch, urls: tuple[str, str] = ("", "")) -> None:
         self.clock = SharedClock()
         self.network = SiteNetwork()
-        patch.setattr(site_marks, "time_ns", lambda: self.clock.now_ms * 1_000_000)
+        patch.setattr(site_marks, "time_ns", lambda: self.primary.zapfs.now_ms * 1_000_000)
         patch.setattr(sqlite, "WAL_BYTES_MAX", MIB)  # it is allocated when a database is opened
         self.primary = SiteServer(root / "first", self.clock, self.network, urls[0])
         self.follower = SiteServer(root / "second", self.clock, self.network, urls[1])
@@ -33,6 +33,11 @@ class SitePair:
 
     def later(self, seconds: float) -> None:
         self.clock.now_ms += round(seconds * 1000)
+
+    def set_clocks(self, primary_s: float, follower_s: float) -> None:
+        """By how much each is ahead of the true time."""
+        self.primary.zapfs.clock_error_ms = round(primary_s * 1000)
+        self.follower.zapfs.clock_error_ms = round(follower_s * 1000)
 
     def swap(self) -> None:
         former = self.primary
@@ -51,11 +56,12 @@ class SitePair:
         """One pass with all its transfers, and a report."""
         self.copy()
         self.follower.wait_for_transfers()
+        self.follower.following.check_fitness()
         self.follower.following.report()
 
     def drain(self) -> None:
         """Until the follower claims to have every write so far, and compares nothing."""
-        wanted_ms = self.clock.now_ms
+        wanted_ms = min(self.primary.zapfs.now_ms, self.follower.zapfs.now_ms)
         for _ in range(_ROUNDS_MAX):
             self.round()
             status = self.follower.status()
@@ -72,8 +78,8 @@ class SitePair:
         request = FollowRequest(self.primary.address, "", (self.primary.master_key,), allow=allow, dry_run=dry_run)
         return self.follower.admin.follow(request)
 
-    def begin_switch(self) -> SitePreview:
-        return self.follower.admin.promote(PromoteRequest(self.follower.address))
+    def begin_switch(self, *allow: str, dry_run: bool = False) -> SitePreview:
+        return self.follower.admin.promote(PromoteRequest(self.follower.address, allow=allow, dry_run=dry_run))
 
     def finish_switch(self) -> None:
         for _ in range(_ROUNDS_MAX):

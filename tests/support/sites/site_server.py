@@ -1,42 +1,53 @@
 """One site in this process: a server with a control state that changes, and the services of every role."""
 
 import os
-from collections.abc import Mapping
+import sqlite3
+from collections.abc import Callable, Mapping
+from contextlib import closing
 from dataclasses import dataclass, replace
 from pathlib import Path
 from types import SimpleNamespace
 from zlib import crc32
 
 from app.adapters.kms.local import Sealer
+from app.adapters.kms.services import ConfiguredKeyServices
 from app.backup.services.objects import LiveStores
 from app.core.callbacks import always_false, do_nothing
 from app.core.cluster import AccessKey, Account, ClusterState
 from app.core.cluster.commands import PutRoot
 from app.core.cluster.site import Site
 from app.core.cluster.site_status import SiteStatus, follower_conditions
+from app.core.health.conditions import Condition
 from app.core.model import Bucket, Version
 from app.core.s3.lifecycle import LifecycleClock, normalize_lifecycle
 from app.operations.node.credentials import command_submitter
+from app.ports.key_services import KeyService
 from app.services.background.lifecycle import (
     LifecycleActions,
     LifecycleSettings,
     LifecycleSweeper,
     StorageClassTransitions,
 )
+from app.services.census.register import LossRegister, LostVersion
+from app.services.census.suspects import VersionAddress
 from app.services.events import system_event_tasks
 from app.services.iam.iam import DryRunCluster
 from app.services.kms import KmsKeys
+from app.services.limits import Quotas
 from app.services.snapshots.admin import Snapshots
 from app.services.snapshots.worker import SnapshotWorker, WorkerSettings
 from app.services.storage.chunk_opener import ChunkOpener
 from app.sites.admin import SiteAdmin
 from app.sites.copier import KeyCopierDeps
+from app.sites.fitness import Fitness
 from app.sites.follower import Follower
 from app.sites.following import Following
 from app.sites.identities import FollowedIdentities
 from app.sites.link_server import LinkServer
 from app.sites.local_site import LocalSite
+from app.sites.locked_versions import LockedVersions
 from app.sites.primary_reads import PrimaryReads
+from app.sites.rivals import RivalWatch
 from app.sites.upkeep import Upkeep
 from tests.support.in_process_s3 import InProcessS3, Reply
 from tests.support.in_process_server import InProcessServer
@@ -60,7 +71,9 @@ class _ControlState(DryRunCluster):
 
 
 class _Server(InProcessServer):
-    """Its time is that of a shared clock."""
+    """Its time is that of a shared clock, plus `clock_error_ms`."""
+
+    clock_error_ms = 0
 
     def __init__(self, root: Path, clock: SharedClock, control: _ControlState, remote: MemoryRemote, url: str) -> None:
         self._shared = SharedClock()
@@ -70,11 +83,11 @@ class _Server(InProcessServer):
 
     @property
     def now_ms(self) -> int:
-        return self._shared.now_ms
+        return self._shared.now_ms + self.clock_error_ms
 
     @now_ms.setter
     def now_ms(self, value: int) -> None:
-        self._shared.now_ms = value
+        self._shared.now_ms = value - self.clock_error_ms
 
 
 class SiteServer:
@@ -95,13 +108,18 @@ class SiteServer:
         self.kms = KmsKeys(self.commands, self.sealer.seal_material, "us-east-1")
         self._bootstrap(root.name)
         self.snapshots = Snapshots(self.store, self.state, self.zapfs.sources, int)
-        self.local = LocalSite(self.store, self.commands, self.sealer, do_nothing, network)
+        self.local = LocalSite(self.store, self.commands, self.sealer, do_nothing, network, lambda: clock.now_ms / 1000)
+        self.zapfs.drafts.quotas = Quotas(self.store, self.state, do_nothing)
+        self.features: set[str] = set()
+        self.health: list[Condition] = []
+        self.key_services: dict[str, KeyService] = {}
+        self._database = root / "zapfs.db"
         self.warnings: list[str] = []
         self._s3 = InProcessS3(self)
         identities = FollowedIdentities(self.local)
         opener = ChunkOpener(self.store, self.zapfs.chunks)
         reads = PrimaryReads(self.local, identities, self.zapfs.reading, opener, self.zapfs.offload)
-        network.servers[self.address] = LinkServer(self.local, reads, identities).accept
+        network.servers[self.address] = LinkServer(self.local, reads, identities, self.features).accept
         self.start_agent()
 
     def _bootstrap(self, name: str) -> None:
@@ -112,9 +130,13 @@ class SiteServer:
 
     def start_agent(self, holder: str = "node") -> None:
         """As a new process, which remembers nothing."""
-        self.following = Following(self.local, holder, self._make_follower)
+        services = ConfiguredKeyServices(self.key_services, self.local.monotonic, do_nothing)
+        fitness = Fitness(self.local, self.features, services, lambda: self.health)
+        self._locked = LockedVersions(self.local, self.zapfs.reading, self.zapfs.blobs, self.zapfs.drafts)
+        self.following = Following(self.local, holder, self._make_follower, fitness)
+        self.rivals = RivalWatch(self.local, lambda event, _: self.warnings.append(event))
         self.upkeep = self._new_upkeep()
-        self.admin = SiteAdmin(self.local, self.upkeep)
+        self.admin = SiteAdmin(self.local, self.upkeep, fitness, self._locked)
 
     def _new_upkeep(self) -> Upkeep:
         return Upkeep(self.local, lambda event, _: self.warnings.append(event))
@@ -122,11 +144,51 @@ class SiteServer:
     def _make_follower(self, site: Site) -> Follower:
         zapfs = self.zapfs
         here = LiveStores(self.store, zapfs.chunks, self.remote, zapfs.offload, zapfs.sources)
-        return Follower(self.local, site, KeyCopierDeps(here, zapfs.blobs, zapfs.drafts), self.snapshots)
+        deps = KeyCopierDeps(here, zapfs.blobs, zapfs.drafts, zapfs.reading, self._locked)
+        return Follower(self.local, site, deps, self.snapshots)
 
     def close(self) -> None:
         self.following.close()
         self.zapfs.close()
+
+    # --- faults
+
+    def take_image(self) -> Callable[[], None]:
+        """As the snapshot of a virtual machine with SQLite. The result rolls this site back to it."""
+        database = sqlite3.connect(":memory:")
+        with closing(sqlite3.connect(self._database)) as source:
+            source.backup(database)
+        state = self.state()
+        blobs = self.zapfs.chunks.in_written_order()
+
+        def roll_back() -> None:
+            self.following.close()
+            with closing(sqlite3.connect(self._database)) as target:
+                database.backup(target)
+            self.store._namespace.invalidate()
+            self.control._state = state
+            chunks = self.zapfs.chunks
+            chunks.delete_many([name.blob_id for name in chunks.names()])
+            for name, data in blobs:
+                chunks.put(name, memoryview(data))
+            self.start_agent()
+
+        return roll_back
+
+    def damage(self, version: Version) -> None:
+        """Overwrite its first stored bytes, and record the loss as the census does."""
+        content = next(self.zapfs.reading.stored_contents(version))
+        page = self.store.content_page(content.ref_id, 0)
+        if page.inline is not None:
+            self.store.inline_replace(content.ref_id, bytes(byte ^ 1 for byte in page.inline))
+        else:
+            (blob_id,) = self.store.chunks_live([page.chunks[0].chunk_id], content.ref_id).values()
+            self.zapfs.chunks.delete(blob_id)
+        LossRegister(self.store).add_versions([LostVersion(VersionAddress.of(version), self.local.now_ms(), "damaged")])
+
+    def repair(self) -> None:
+        """One walk over the losses, if that is due."""
+        assert any(not self.following.repair() for _ in range(100))
 
     # --- the control state
 
@@ -137,8 +199,8 @@ class SiteServer:
     def submit(self, kind: type, *fields: object) -> None:
         self.commands.submit(lambda command_id: kind(command_id, *fields))
 
-    def new_key(self, name: str) -> AccessKey:
-        return AccessKey(name, self.sealer.seal(name, f"secret of {name}"))
+    def new_key(self, name: str, secret: str = "") -> AccessKey:
+        return AccessKey(name, self.sealer.seal(name, secret or f"secret of {name}"))
 
     def status(self) -> SiteStatus:
         return self.admin.status()

@@ -5,10 +5,11 @@ from dataclasses import replace
 import pytest
 
 from app.core.cluster import AddKey, Create, Holder, Limits, RemoveKey, Scope, SetLimits, User
-from app.core.cluster.commands import PutRemote
+from app.core.cluster.commands import PutRemote, PutRoot
 from app.core.cluster.machines import NO_ROSTER, Roster, SealedSettings
 from app.core.cluster.site import SiteAddress
 from app.core.cluster.site_status import FollowRequest, PromoteRequest
+from app.core.cluster.state import OidcProvider
 from app.core.errors import CommandRefused, Unavailable
 from app.core.harm import DELETED
 from app.sites import identities
@@ -71,7 +72,7 @@ def test_the_own_root_key_of_a_site_is_not_exported_after_a_switch(pair):
 def test_the_primary_cannot_replace_the_own_root_key_of_the_follower(pair, holder):
     add_user(pair.primary)
     own = pair.follower.state().operator.keys[0]
-    pair.primary.submit(AddKey, holder, pair.primary.new_key(own.access_key))
+    pair.primary.submit(AddKey, holder, pair.primary.new_key(own.access_key, "a guess"))
     pair.drain()
     assert pair.follower.state().by_access_key[own.access_key] == Holder("root")
     assert [key for key in pair.follower.state().operator.keys if key.access_key == own.access_key] == [own]
@@ -114,7 +115,7 @@ def test_the_key_of_the_link_reads_nothing_at_the_follower(pair):
 
 def test_following_again_keeps_an_own_root_key_whose_name_the_primary_has_too(pair):
     (own,) = pair.follower.site.own_keys
-    pair.primary.submit(AddKey, Holder("root"), pair.primary.new_key(own))
+    pair.primary.submit(AddKey, Holder("root"), pair.primary.new_key(own, "a guess"))
     pair.drain()
     assert not pair.follow().generated_key
     assert pair.follower.site.own_keys == (own,)
@@ -135,3 +136,36 @@ def test_a_promotion_during_an_import_ends_it_and_leaves_nothing_staged(pair, mo
         follower.following.report()
     assert follower.state().staged is None
     assert "LATE" not in follower.state().by_access_key
+
+
+def start_with_root_key(server, name: str, secret: str) -> None:
+    server.submit(PutRoot, replace(server.state().operator, keys=(server.new_key(name, secret),)))
+
+
+def test_a_root_key_that_both_sites_get_by_a_rotation_does_not_administer_the_follower(pair):
+    start_with_root_key(pair.follower, "ROOT-first", "rotated")
+    pair.drain()
+    assert pair.follower.site.own_keys == ("ROOT-first",)
+    start_with_root_key(pair.primary, "ROOT-first", "rotated")
+    pair.drain()
+    (generated,) = pair.follower.site.own_keys
+    assert pair.follower.state().by_access_key.keys() == {"ROOT-first", generated}
+    pair.switch()
+    pair.drain()
+    assert "ROOT-first" in pair.follower.state().by_access_key
+
+
+def test_a_shared_root_key_that_an_earlier_release_left_is_given_up_at_the_next_start(pair):
+    follower = pair.follower
+    follower.local.change(follower.site, own_keys=("ROOT-first",))
+    follower.following.close()
+    pair.round()
+    assert "ROOT-first" not in follower.site.own_keys
+
+
+def test_an_oidc_provider_from_the_settings_does_not_prevent_following(unpaired):
+    for server in (unpaired.primary, unpaired.follower):
+        server.submit(Create, "root", OidcProvider(name="login.example.com", created_ms=1))
+    unpaired.follow()
+    unpaired.drain()
+    unpaired.assert_same()

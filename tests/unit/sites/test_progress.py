@@ -15,8 +15,8 @@ def put_damaged(server, key: str) -> None:
 
 
 def test_a_failing_key_holds_the_time_back_and_is_reported_at_both_sites(pair):
+    last_pass_ms = pair.clock.now_ms
     put_damaged(pair.primary, "k")
-    written_ms = pair.clock.now_ms
     pair.primary.ok("PUT", "/bucket/other", b"data")
     for _ in range(4):
         pair.later(30)
@@ -25,7 +25,7 @@ def test_a_failing_key_holds_the_time_back_and_is_reported_at_both_sites(pair):
     assert pair.follower.ok("GET", "/bucket/k").body == b"first"
     for server in (pair.primary, pair.follower):
         status = server.status()
-        assert (status.complete_ms, status.failing_keys) == (written_ms, 1)
+        assert (status.complete_ms, status.failing_keys) == (last_pass_ms, 1)
         assert "bucket/k" in status.failure
         assert server.conditions() == ["follower_lagging", "follower_keys_failing"]
     with pytest.raises(CommandRefused, match="1 keys cannot be copied"):

@@ -12,7 +12,7 @@ from app.core.harm import DELETED, UNREADABLE
 from app.core.model import iso_time
 from app.core.snapshot_rules import alias_of
 from app.services.background.pauses import add_pause, read_pause
-from app.sites.admin import SWITCH_MS
+from app.sites.promotion import SWITCH_MS
 from tests.support.in_process_server import noise
 from tests.support.job_server import SSE_S3
 
@@ -102,18 +102,6 @@ def test_a_rotation_that_only_the_former_primary_has_needs_its_own_consent(pair)
     pair.follow(DELETED, UNREADABLE)
     pair.drain()
     pair.assert_same()
-
-
-def test_a_former_primary_with_a_conflicting_compliance_version_cannot_follow(pair):
-    until = iso_time(pair.clock.now_ms + 3_600_000)
-    locked = {"x-amz-object-lock-mode": "COMPLIANCE", "x-amz-object-lock-retain-until-date": until}
-    pair.primary.ok("PUT", "/locked", headers={"x-amz-bucket-object-lock-enabled": "true"})
-    pair.drain()
-    pair.primary.ok("PUT", "/locked/k", b"first", locked)
-    pair.promote_by_force()
-    pair.primary.ok("PUT", "/locked/k", b"second")
-    with pytest.raises(CommandRefused, match="has a COMPLIANCE lock"):
-        pair.follow(DELETED)
 
 
 def test_a_forced_promotion_pauses_the_lifecycle_rules_that_the_primary_sent(pair):

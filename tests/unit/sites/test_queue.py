@@ -6,7 +6,7 @@ from gevent.event import Event
 
 from app.core.errors import Unavailable
 from app.core.site_changes import MARK_CONFIG, QUEUE_PREFIX
-from app.sites import copier, upkeep
+from app.sites import key_plans, upkeep
 from app.sites.comparisons import oldest_comparison_ms
 from tests.support.in_process_server import noise
 from tests.support.restarts import restarting_after
@@ -74,7 +74,7 @@ def test_a_queue_may_be_as_long_as_the_list_of_all_versions(pair, monkeypatch):
 
 
 def test_a_transfer_that_outlasts_its_queue_does_not_bring_back_a_deleted_object(pair, monkeypatch):
-    monkeypatch.setattr(copier, "_SMALL_BYTES_MAX", 0)
+    monkeypatch.setattr(key_plans, "_SMALL_BYTES_MAX", 0)
     has_begun = Event()
     may_end = Event()
 

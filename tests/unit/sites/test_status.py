@@ -27,16 +27,17 @@ def codes(role: str, **changes: object) -> list[str]:
         ({"complete_ms": 0}, ["follower_first_copy"]),
         ({"complete_ms": 0, "contact_ms": LONG_AGO_MS, "problem": "unreachable"}, ["follower_lagging"]),
         ({"complete_ms": LONG_AGO_MS, "is_refused": True}, ["follower_stopped"]),
+        ({"complete_ms": 0, "contact_ms": LONG_AGO_MS}, ["follower_lagging"]),
+        ({"complete_ms": NOW_MS + 3_600_000}, ["follower_lagging"]),
+        ({"contact_ms": NOW_MS + 3_600_000}, ["follower_lagging"]),
+        ({"clock_ms": 10_000}, []),
+        ({"clock_ms": -45_000}, ["site_clocks_differ"]),
         ({"failing_keys": 2}, ["follower_keys_failing"]),
         ({"differences": 1}, ["follower_differs"]),
     ],
 )
 def test_both_sites_derive_the_same_conditions(role, changes, expected):
     assert codes(role, **changes) == expected
-
-
-def test_a_primary_reports_a_follower_that_fell_silent_during_its_first_copy():
-    assert codes(PRIMARY, complete_ms=0, contact_ms=LONG_AGO_MS) == ["follower_lagging"]
 
 
 def test_only_the_primary_reports_identities_that_are_late():

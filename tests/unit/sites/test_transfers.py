@@ -7,7 +7,7 @@ from gevent.event import Event
 from app.core.callbacks import do_nothing
 from app.core.limits import CHUNK_BYTES_MAX
 from app.core.site_changes import QUEUE_PREFIX
-from app.sites import copier
+from app.sites import key_plans
 from tests.support.in_process_server import noise
 from tests.support.metadata_values import drain
 from tests.support.storage.wrong_digests import wrong_digests
@@ -66,7 +66,7 @@ def test_a_pass_does_not_wait_for_a_small_object_of_many_appends(pair):
 
 
 def test_small_objects_arrive_while_large_ones_wait_for_their_turn(pair, monkeypatch):
-    monkeypatch.setattr(copier, "_SMALL_BYTES_MAX", 0)
+    monkeypatch.setattr(key_plans, "_SMALL_BYTES_MAX", 0)
     may_end = Event()
     pair.network.before = lambda name: name != "chunk" or may_end.wait()
     for number in range(10):
@@ -82,12 +82,12 @@ def test_small_objects_arrive_while_large_ones_wait_for_their_turn(pair, monkeyp
 
 
 def test_a_large_object_that_is_overwritten_before_every_pass_does_not_stop_the_time(pair, monkeypatch):
-    monkeypatch.setattr(copier, "_SMALL_BYTES_MAX", 0)
+    monkeypatch.setattr(key_plans, "_SMALL_BYTES_MAX", 0)
     for number in range(5):
         pair.primary.ok("PUT", "/bucket/k", noise(17_000, number))
         written_ms = pair.clock.now_ms
         pair.round()
-    assert pair.follower.status().complete_ms == written_ms
+    assert pair.follower.status().complete_ms == written_ms - 1  # the beginning of the pass before
 
 
 def test_a_deleted_older_version_does_not_become_current_before_its_change_arrives(pair):
