@@ -78,6 +78,7 @@ def fail_back(pair):
     assert error_code(a.s3(APPLICATION).head_object, Bucket=BUCKET, Key="only-at-the-primary") == "404"
     with TimedLedger(BUCKET, lambda: b.s3(APPLICATION)) as ledger:
         ledger.await_writes(100)
+        a.await_status(lambda status: status["can_take_over"] == "yes")
         assert "no write is lost" in pair.switch_to(a)
     assert ledger.verify(a.s3(APPLICATION), now_ms()) == ledger.acknowledged
     a.s3(APPLICATION).put_object(Bucket=BUCKET, Key="home", Body=b"again")
@@ -121,3 +122,21 @@ def test_a_server_takes_over_from_a_node_cluster_and_hands_back(tmp_path):
         cluster = ClusterSite([create(name, number) for number, name in enumerate("xyz", 11)])
         with running_pair(tmp_path, cluster) as pair:
             run_scenario(pair, cluster.machines[-1].kill, cluster.start)
+
+
+@pytest.mark.cluster
+@pytest.mark.timeout(1800)
+def test_a_node_cluster_takes_over_from_a_node_cluster_and_hands_back(tmp_path):
+    with node_machines(tmp_path) as create:
+        first = ClusterSite([create(name, number) for number, name in enumerate("xyz", 11)])
+        second = ClusterSite([create(name, number) for number, name in enumerate("uvw", 14)])
+        with running_pair(tmp_path, first, second) as pair:
+            create_account(first, "application", APPLICATION)
+            create_account(first, "colleague", REVOKED)
+            first.s3(APPLICATION).create_bucket(Bucket=BUCKET)
+            second.zapfs(*pair.following(first))
+            with TimedLedger(BUCKET, lambda: first.s3(APPLICATION)) as ledger:
+                ledger.await_writes(150)
+                lose_the_primary(pair, ledger)
+            promote_by_force(pair, ledger)
+            fail_back(pair)

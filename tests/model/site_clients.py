@@ -5,6 +5,7 @@ import re
 from collections import Counter
 from collections.abc import Callable
 
+from app.core.cluster import Limits, Scope, SetLimits
 from app.core.model import Bucket, Version, iso_time
 from app.core.site_changes import RETIRED_CONFIG
 from tests.support.in_process_s3 import Reply
@@ -13,6 +14,7 @@ from tests.support.sites.s3_view import bucket_names, customer_key, version_targ
 from tests.support.sites.site_server import SiteServer
 
 PART_BYTES_MIN = 100
+_LONG_RETENTION_S = 10 * 86_400
 _BUCKETS = ("one", "two", "locked")
 _KEYS = ("a", "b", "c/d")
 _SIZES = (0, 1, 300, 300, 17_000, 17_000, 60_000)  # inline, a small transfer, a large one
@@ -31,6 +33,7 @@ _WEIGHTS = {
     "set_versioning": 5,
     "configure": 4,
     "rotate_key": 1,
+    "set_quota": 2,
     "create_bucket": 3,
     "delete_bucket": 2,
 }
@@ -43,7 +46,6 @@ class SiteClients:
         self._chance = chance
         self._changed = changed
         self.accepted = Counter[str]()
-        self.uses_compliance = True
 
     def change(self, server: SiteServer) -> None:
         self._server = server
@@ -97,13 +99,15 @@ class SiteClients:
         target = self._any_target(bucket)
         encryption = self._chance.choice(_ENCRYPTIONS)
         created = self._send("POST", f"{target}?uploads", b"", self._options(encryption))
+        if created.status >= 300:
+            return created
         (upload_id,) = re.findall("<UploadId>(.*?)</UploadId>", created.body.decode())
         headers = SSE_C if encryption is SSE_C else {}
         parts = ""
         for number in sorted(self._chance.sample(range(1, 6), self._chance.randint(1, 3))):
             data = self._data().ljust(PART_BYTES_MIN)
             reply = self._send("PUT", f"{target}?uploadId={upload_id}&partNumber={number}", data, headers)
-            parts += f"<Part><PartNumber>{number}</PartNumber><ETag>{reply.headers['ETag']}</ETag></Part>"
+            parts += f"<Part><PartNumber>{number}</PartNumber><ETag>{reply.headers.get('ETag')}</ETag></Part>"
         document = f"<CompleteMultipartUpload>{parts}</CompleteMultipartUpload>"
         reply = self._send("POST", f"{target}?uploadId={upload_id}", document, headers)
         if reply.status >= 300:
@@ -140,8 +144,16 @@ class SiteClients:
     def _tagging(self) -> str:
         return f"<Tagging><TagSet><Tag><Key>n</Key><Value>{self._number()}</Value></Tag></TagSet></Tagging>"
 
+    def put_locked(self, server: SiteServer) -> None:
+        self._server = server
+        self._send("PUT", "/locked", b"", {"x-amz-bucket-object-lock-enabled": "true"})
+        until = iso_time(server.local.now_ms() + _LONG_RETENTION_S * 1000)
+        headers = {"x-amz-object-lock-mode": "COMPLIANCE", "x-amz-object-lock-retain-until-date": until}
+        headers |= self._chance.choice(_ENCRYPTIONS)
+        self._send("PUT", f"/locked/{self._chance.choice(_KEYS)}", self._data(), headers)
+
     def _retain(self, bucket: Bucket, version: Version) -> Reply:
-        mode = self._chance.choice(("GOVERNANCE", "COMPLIANCE" if self.uses_compliance else "GOVERNANCE"))
+        mode = self._chance.choice(("GOVERNANCE", "COMPLIANCE"))
         until = iso_time(self._server.local.now_ms() + self._chance.choice((5_000, 3_600_000)))
         document = f"<Retention><Mode>{mode}</Mode><RetainUntilDate>{until}</RetainUntilDate></Retention>"
         return self._send("PUT", f"{version_target(bucket.name, version)}&retention", document)
@@ -174,6 +186,10 @@ class SiteClients:
 
     def _rotate_key(self, *_: object) -> None:
         self._server.kms.rotate("named")
+
+    def _set_quota(self, bucket: Bucket, _: Version | None) -> None:
+        scope = self._chance.choice((Scope("bucket", bucket.name), Scope("account", "root")))
+        self._server.submit(SetLimits, scope, Limits(bytes=self._chance.choice((400_000, 1_000_000))))
 
     def _create_bucket(self, *_: object) -> Reply:
         name = self._chance.choice(("one", *_BUCKETS))

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 from app.core.model import BucketId, Version
 from app.core.site_changes import MARK_CONFIG, RETIRED_CONFIG
-from tests.support.sites.site_server import SiteServer
+from tests.support.sites.site_server import SharedClock, SiteServer
 
 Subject = tuple[BucketId, bytes, int]
 """A version by its number; with the number _HEAD, the newest of its key; with an empty key, a bucket's settings."""
@@ -33,17 +33,18 @@ def stored_state(server: SiteServer) -> dict[Subject, object]:
 
 
 class SiteLedger:
-    """For one term of one primary."""
+    """For one term of one primary. Its times are true, whatever the clocks of the sites show."""
 
-    def __init__(self, primary: SiteServer) -> None:
+    def __init__(self, primary: SiteServer, clock: SharedClock) -> None:
         self._primary = primary
+        self._clock = clock
         self._history = defaultdict[Subject, list[tuple[int, object]]](lambda: [(0, None)])
         self.record()
 
     def record(self) -> None:
         """Call it after every request."""
         state = stored_state(self._primary)
-        now_ms = self._primary.local.now_ms()
+        now_ms = self._clock.now_ms
         for subject in state.keys() | self._history.keys():
             history = self._history[subject]
             if history[-1][1] != state.get(subject):

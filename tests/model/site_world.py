@@ -1,4 +1,7 @@
-"""A seeded run of two sites: clients write, also in the middle of calls, and the link and the follower fail."""
+"""A seeded run of two sites: clients write, also in the middle of calls, and links, clocks and disks fail.
+
+site_promises.py has the checks that follow a change of roles.
+"""
 
 import random
 from collections import Counter
@@ -14,15 +17,15 @@ from app.core import limits
 from app.core.callbacks import do_nothing
 from app.core.cluster.site import FORMER, PRIMARY
 from app.core.errors import Unavailable
-from app.core.harm import DELETED, UNREADABLE
+from app.core.harm import KINDS, UNREADABLE
 from app.core.site_changes import RETIRED_CONFIG
-from app.sites import comparisons, copier, divergence, primary_objects, primary_reads
+from app.sites import comparisons, divergence, key_plans, primary_objects, primary_reads
 from app.sites.link import LinkFailed, LinkRefused
 from tests.model.site_clients import PART_BYTES_MIN, SiteClients
 from tests.model.site_ledger import SiteLedger, stored_state
-from tests.support.sites.s3_view import bucket_names, s3_view
+from tests.model.site_promises import assert_accepts_as_before, assert_preview_is_complete, locked_contents
+from tests.support.sites.s3_view import bucket_names, customer_key, s3_view
 from tests.support.sites.site_pair import SitePair
-from tests.support.sites.site_server import SiteServer
 
 _PAGE = 4
 _WEIGHTS = {
@@ -36,7 +39,11 @@ _WEIGHTS = {
     "collect_garbage": 4,
     "keep_up": 4,
     "write_at_follower": 2,
+    "set_wrong_clocks": 5,
+    "damage_follower": 4,
+    "expire_objects": 2,
 }
+_CLOCK_ERRORS_S = ((45, 0), (0, 90), (-45, 0), (0, -45), (3_600, 3_600), (3_600, 0))
 
 
 def _shrink_limits(patch: pytest.MonkeyPatch) -> None:
@@ -46,7 +53,7 @@ def _shrink_limits(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(divergence, "CHANGES_PAGE", _PAGE)
     patch.setattr(primary_reads, "VERSIONS_PAGE", _PAGE)
     patch.setattr(comparisons, "VERSIONS_PAGE", _PAGE)
-    patch.setattr(copier, "_SMALL_BYTES_MAX", 50_000)
+    patch.setattr(key_plans, "_SMALL_BYTES_MAX", 50_000)
     patch.setattr(primary_objects, "_LOOKUP_BYTES_MIN", 1)
     patch.setattr(primary_objects, "_OUTAGE_PAUSE_SECONDS", 0)
 
@@ -59,7 +66,7 @@ class SiteWorld:
         self._chance = random.Random(seed)
         self.pair = SitePair(root, patch, urls)
         self.pair.primary.kms.create("named")
-        self._ledger = SiteLedger(self.pair.primary)
+        self._ledger = SiteLedger(self.pair.primary, self.pair.clock)
         self.clients = SiteClients(self._chance, lambda: self._ledger.record())
         self.events = Counter[str]()
         self._is_writing = False
@@ -105,8 +112,10 @@ class SiteWorld:
 
     def _check_claim(self) -> None:
         follower = self.pair.follower
+        # While both clocks are ahead, no site can know the true time.
+        ahead_ms = max(0, min(server.zapfs.clock_error_ms for server in (self.pair.primary, follower)))
         if complete_ms := follower.status().complete_ms:
-            self._ledger.check(follower, complete_ms)
+            self._ledger.check(follower, complete_ms - ahead_ms)
 
     # --- steps
 
@@ -153,8 +162,8 @@ class SiteWorld:
         network.before = do_nothing
         network.after = do_nothing
 
-    def _stall_transfer(self) -> None:
-        """One large object arrives several passes late."""
+    def _stall_transfer(self, meanwhile: Callable[[], object] = do_nothing) -> None:
+        """One large object arrives several passes late. `meanwhile` is called after the first."""
         pair = self.pair
         stalled: list[gevent.Greenlet] = []
         may_end = Event()
@@ -175,6 +184,7 @@ class SiteWorld:
                 pair.copy()
                 self._check_claim()
                 self._chance.choice((self._write, self._write, self._write, self._drop_queue, self._audit))()
+                meanwhile()
             may_end.set()
         self.events["stalled"] += len(stalled)
 
@@ -200,6 +210,44 @@ class SiteWorld:
             agent.get()
         self.events["killed"] += is_stuck.is_set()
         follower.start_agent()
+
+    def _set_wrong_clocks(self) -> None:
+        """Transfers begin while the clocks are wrong, and stall until after their correction."""
+        pair = self.pair
+        pair.set_clocks(*self._chance.choice(_CLOCK_ERRORS_S))
+        pair.round()
+        self._write()
+        self._stall_transfer(lambda: pair.set_clocks(0, 0))
+        pair.round()
+
+    def _damage_follower(self) -> None:
+        """A switch then needs consent, until the follower has repaired the version."""
+        pair = self.pair
+        pair.later(60)
+        pair.drain()
+        follower = pair.follower
+        live = [follower.store.bucket_get(name) for name in bucket_names(follower)]
+        versions = [
+            each for bucket in live for each in follower.versions(bucket) if each.size and not customer_key(each)
+        ]
+        if versions:
+            follower.damage(self._chance.choice(versions))
+            assert UNREADABLE in [harm.kind for harm in pair.begin_switch(dry_run=True).harm]
+            follower.repair()
+            follower.repair()  # it notices that nothing is left
+            assert UNREADABLE not in [harm.kind for harm in pair.begin_switch(dry_run=True).harm]
+            s3_view(follower)
+            self.events["damaged"] += 1
+
+    def _expire_objects(self) -> None:
+        primary = self.pair.primary
+        for name in bucket_names(primary)[:1]:
+            primary.expire_everything(name)
+            self._ledger.record()
+            primary.run_lifecycle()
+            self._ledger.record()
+            primary.ok("DELETE", f"/{name}?lifecycle")
+            self._ledger.record()
 
     def _drop_queue(self) -> None:
         """As its bound does."""
@@ -246,7 +294,30 @@ class SiteWorld:
             self._copy_amid_faults()
         pair.finish_switch()
         pair.assert_same()
-        self._ledger = SiteLedger(pair.primary)
+        self._ledger = SiteLedger(pair.primary, pair.clock)
+        assert_accepts_as_before(pair, self._ledger.record)
+
+    def switch_and_roll_back(self) -> None:
+        """The former primary returns to an image from before the switch, and accepts writes until it is noticed."""
+        pair = self.pair
+        roll_back = pair.primary.take_image()
+        self.run(5)
+        self.switch()
+        self.run(5)
+        roll_back()
+        self._write_at_both()
+        pair.later(21)
+        pair.primary.rivals.step()
+        assert (pair.primary.site.role, pair.follower.site.role) == (PRIMARY, FORMER)
+        self._follow_again()
+
+    def roll_back_follower(self) -> None:
+        """It returns to an image with an earlier time, which is still true."""
+        self.settle()
+        roll_back = self.pair.follower.take_image()
+        self.run(10)
+        roll_back()
+        self._check_claim()
 
     def fail_over_and_back(self) -> None:
         """Both sites accept writes while the link is cut. Then the former primary follows the promoted one."""
@@ -266,28 +337,31 @@ class SiteWorld:
         if complete_ms:
             self._ledger.check(pair.primary, complete_ms)
         s3_view(pair.primary)  # every version is readable
-        self._ledger = SiteLedger(pair.primary)
-        for _ in range(3):
-            self._write()
-            self.clients.change(pair.follower)
+        self._ledger = SiteLedger(pair.primary, pair.clock)
+        self._write_at_both()
         with suppress(LinkFailed):
             pair.primary.upkeep.tell_peer()
         pair.network.is_cut = False
         if self._chance.random() < 0.7:
             pair.primary.upkeep.tell_peer()
             assert pair.follower.site.role == FORMER
-        self._check_preview()
-        pair.follow(DELETED, UNREADABLE)
+        self._follow_again()
 
-    def _check_preview(self) -> None:
-        """It counts exactly the versions that the promoted site does not have."""
-        theirs = _version_names(self.pair.primary)
-        lost = _version_names(self.pair.follower) - theirs
-        harms = self.pair.follow(dry_run=True).harm
-        assert sum(harm.total for harm in harms if "versions" in harm.explanation) == len(lost)
+    def _write_at_both(self) -> None:
+        pair = self.pair
+        for _ in range(3):
+            self._write()
+            self.clients.change(pair.follower)
+            self.clients.put_locked(self._chance.choice((pair.primary, pair.follower, pair.follower)))
 
-
-def _version_names(server: SiteServer) -> set[object]:
-    buckets = [bucket for bucket in server.buckets() if RETIRED_CONFIG not in bucket.configs]
-    versions = [version for bucket in buckets for version in server.versions(bucket)]
-    return {(each.bucket_id, each.key, each.seq, each.version_id, each.etag, each.modified_ms) for each in versions}
+    def _follow_again(self) -> None:
+        pair = self.pair
+        assert_preview_is_complete(pair)
+        locked = locked_contents(pair.follower)
+        pair.follow(*KINDS)
+        for _ in range(self._chance.randrange(4)):
+            self._chance.choice((self._copy_amid_faults, self._kill_follower))()
+            assert locked <= locked_contents(pair.follower)
+        self.settle()
+        assert locked <= locked_contents(pair.follower)
+        self.events["locked"] += len(locked)

@@ -33,7 +33,6 @@ def switch_twice(world: SiteWorld) -> None:
 
 
 def fail_over_and_back(world: SiteWorld) -> None:
-    world.clients.uses_compliance = False  # such a lock may prevent the failback
     world.start()
     world.run(15)
     world.settle()
@@ -58,6 +57,17 @@ def test_a_planned_switch_and_the_switch_back_lose_nothing(world):
 @pytest.mark.parametrize("seed", seeds(10, quick=1))
 def test_a_former_primary_follows_again_after_both_sites_wrote(world):
     fail_over_and_back(world)
+
+
+@pytest.mark.parametrize("seed", seeds(10, quick=1))
+def test_either_site_follows_again_after_its_machine_was_rolled_back(world):
+    world.start()
+    world.run(10)
+    world.roll_back_follower()
+    world.run(10)
+    world.switch_and_roll_back()
+    world.run(5)
+    world.finish()
 
 
 @pytest.mark.system

@@ -27,7 +27,7 @@ from tests.support.server import Server
 from tests.support.waiting import wait_until
 from tests.support.wire.signer import Credentials
 
-NEW_ROUTES = {"POST /v1/upgrade/finalize", "POST /v1/upgrade/hold", "POST /v1/upgrade/resume"}
+NEW_ROUTES = {"POST /v1/upgrade/finalize", "POST /v1/upgrade/hold", "POST /v1/upgrade/resume", "PUT /v1/site/address"}
 """The admin requests that change something, and that the latest release lacks. Add one together with its use in
 `Contents`, or with the check that it is refused until the finalization."""
 

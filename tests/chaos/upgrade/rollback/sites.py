@@ -1,6 +1,8 @@
 """A pair of servers whose sites are upgraded, rolled back and finalized one after the other."""
 
-from collections.abc import Sequence
+import re
+from collections.abc import Callable, Sequence
+from datetime import UTC, datetime, timedelta
 from functools import partial
 from pathlib import Path
 
@@ -49,7 +51,9 @@ def run(root: Path, old: Sequence[str], first: str) -> None:
         scenario.change("both-upgraded", late, ZAPFS)
         checks.assert_unfinalized(late.server)
         scenario.switch("new-switched")
+        read_locked = scenario.fail_back_with_a_locked_version(late)
         scenario.change("late-back", late, old)
+        assert read_locked() == b"only here"
         scenario.change("late-again", late, ZAPFS)
         late.zapfs("admin", "upgrade", "--finalize")
         scenario.change("both-finalized")
@@ -92,6 +96,27 @@ class _Scenario:
             self._change_identities(name)
             ledger.await_writes()
         self._await_follower(name, ledger)
+
+    def fail_back_with_a_locked_version(self, former: ServerSite) -> Callable[[], bytes]:
+        """`former` ends as the follower. The result reads the version that only it has."""
+        if former is not self._primary:
+            self.switch("before-failback")
+        promoted = self._follower
+        client = former.s3(self._root)
+        client.create_bucket(Bucket="evidence", ObjectLockEnabledForBucket=True)
+        promoted.await_complete()
+        self._pair.cut()
+        lock = {"ObjectLockMode": "COMPLIANCE", "ObjectLockRetainUntilDate": datetime.now(UTC) + timedelta(days=1)}
+        version = client.put_object(Bucket="evidence", Key="k", Body=b"only here", **lock)["VersionId"]
+        promoted.zapfs("backup", "promote", "--allow", "deleted")
+        promoted.s3(self._root).put_object(Bucket="evidence", Key="k", Body=b"again", **lock)
+        self._pair.restore()
+        former.await_status(lambda status: status["role"] == "former")
+        former.zapfs(*self._pair.following(promoted), "--allow", "deleted")
+        former.zapfs("backup", "follow", promoted.link.url)  # a change of the address
+        self._primary, self._follower = promoted, former
+        (kept,) = re.findall(r"locked-\w+-evidence", former.zapfs("admin", "bucket", "list"))
+        return lambda: client.get_object(Bucket=kept, Key="k", VersionId=version)["Body"].read()
 
     def _ledger(self, name: str) -> TimedLedger:
         self._primary.s3(self._root).create_bucket(Bucket=name)
