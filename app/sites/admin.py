@@ -22,7 +22,7 @@ from app.sites.link import LinkFailed, LinkRefused, SiteLink, checked_address, r
 from app.sites.local_site import COMMAND_MARKING_SECONDS, MASTER_TOKEN, PROBE_NOTE, LocalSite
 from app.sites.locked_versions import LockedVersions
 from app.sites.messages import ATTACH_PURPOSE, Hello
-from app.sites.promotion import Promotion
+from app.sites.promotion import SitePromotion
 from app.sites.rivals import rival_of
 from app.sites.upkeep import Upkeep
 
@@ -35,7 +35,7 @@ class SiteAdmin:
         self._upkeep = upkeep
         self._identities = FollowedIdentities(local)
         self._locked = locked
-        self._promotion = Promotion(local, fitness)
+        self._promotion = SitePromotion(local, fitness)
 
     def status(self, *, is_detailed: bool = False) -> SiteStatus:
         """The status of both sites. `is_detailed`: with what needs a scan of the buckets."""
@@ -181,7 +181,7 @@ class SiteAdmin:
         return self._local.site
 
     def promote(self, request: PromoteRequest) -> SitePreview:
-        """See Promotion."""
+        """See SitePromotion."""
         return self._promotion.promote(request)
 
     def stop(self) -> None:

@@ -39,7 +39,7 @@ def features_of(state: ClusterState, configured: Collection[str]) -> tuple[str, 
 
 
 class Fitness:
-    """`configured`: the features of this site's settings. `conditions()`: of its health."""
+    """Checks this site. `configured`: the features of its settings. `conditions()`: of its health."""
 
     def __init__(
         self,
@@ -55,7 +55,7 @@ class Fitness:
         self._losses = register.LossRegister(local.store)
 
     def harms(self, features: Iterable[str] | None) -> tuple[Harm, ...]:
-        """`features`: of the primary; None if they are unknown. Raises StoreError."""
+        """Check now. `features`: of the primary; None if they are unknown. Raises StoreError."""
         lacking = sorted(set(features or ()).difference(features_of(self._local.state, self._configured)))
         return summarize(
             [

@@ -47,7 +47,7 @@ class KeyPlan:
 
 
 def plan_key(theirs: KeyState, ours: KeyState, date: TrustedDate, *, is_first_copy: bool) -> KeyPlan:
-    """`ours`: has the versions with the numbers that `theirs` names."""
+    """Plan the change to the primary's state. `ours`: has the versions with the numbers that `theirs` names."""
     plan = KeyPlan(theirs.key)
     own = {version.seq: version for version, _ in ours.versions}
     for stored in theirs.versions:

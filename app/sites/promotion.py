@@ -32,7 +32,7 @@ _UPLOADS: Final = "incomplete multipart uploads at the primary, which their clie
 _KEPT: Final = "versions and retentions that the primary has removed despite a COMPLIANCE lock, which return"
 
 
-class Promotion:
+class SitePromotion:
     """Raises CommandRefused and StoreError."""
 
     def __init__(self, local: LocalSite, fitness: Fitness) -> None:

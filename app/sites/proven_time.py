@@ -18,7 +18,7 @@ _STEP_MS_MIN: Final = 1_000  # smaller differences are delays and drift
 
 
 class ProvenTime:
-    """`complete_ms`: 0 while nothing is proven. Times in seconds are monotonic."""
+    """Of one copier. `complete_ms`: 0 while nothing is proven. Times in seconds are monotonic."""
 
     def __init__(self, complete_ms: int) -> None:
         self.complete_ms = complete_ms
@@ -46,13 +46,13 @@ class ProvenTime:
             self._left = {}
 
     def begin_pass(self, began_ms: int, began_s: float) -> None:
-        """`began_ms`: by the slower clock."""
+        """Note the beginning of a pass, by the slower clock."""
         self.check_clock(began_ms, began_s)
         self._reading = began_ms, began_s
 
     def end_pass(self, began_ms: int, left: Iterable[bytes], held_ms: int, *, is_comparing: bool) -> None:
-        """`began_ms`: 0 if the pass proves nothing. `left`: the ids of the changes that it has not applied. `held_ms`:
-        the earliest date of those, and of the comparisons, because either may stand for older writes."""
+        """Advance the time. `began_ms`: 0 if the pass proves nothing. `left`: the ids of the changes that it has not
+        applied. `held_ms`: the earliest date of those and of the comparisons, which may stand for older writes."""
         new_ms = self.new_changes_ms
         self._left = {change_id: self._left.get(change_id, new_ms) for change_id in left}
         if not began_ms or (is_comparing and self._previous_ms is None):  # such a comparison may be dated wrongly

@@ -44,7 +44,7 @@ class FollowerProgress(NamedTuple):
     has_kept: bool = False  # a COMPLIANCE lock has prevented a change of the primary
 
     def proven_ms(self, now_ms: int) -> int:
-        """`complete_ms`, or 0 if that is in the future. It then comes from a wrong clock."""
+        """The time in `complete_ms`, or 0 if that is in the future. It then comes from a wrong clock."""
         return 0 if self.complete_ms > now_ms + CLOCKS_APART_MS_MAX else self.complete_ms
 
     def known_harms(self) -> list[Harm]:

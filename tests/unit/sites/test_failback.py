@@ -105,7 +105,7 @@ def test_a_change_of_the_promoted_site_needs_no_consent(locking, name):
     assert all(harm.allowed for harm in locking.follow().harm)
 
 
-def test_the_preview_says_what_the_earlier_release_cannot_compare(locking, monkeypatch):
+def test_the_preview_names_the_changes_that_the_earlier_release_cannot_compare(locking, monkeypatch):
     locking.primary.ok("PUT", "/bucket/new", b"data")
     fail_over(locking)
     monkeypatch.setattr(link_server, "features_of", lambda *_: None)

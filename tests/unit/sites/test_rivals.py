@@ -105,7 +105,7 @@ def test_a_primary_warns_when_its_follower_has_left_the_pair(pair):
     assert "no longer knows this site" in pair.follower.status().rival
 
 
-def test_a_primary_calls_nobody_while_its_follower_reports_and_does_not_take_itself_for_a_rival(pair):
+def test_a_primary_makes_no_call_while_its_follower_reports_and_does_not_take_itself_for_a_rival(pair):
     pair.switch()
     pair.drain()
     pair.network.calls.clear()

@@ -98,7 +98,7 @@ class _Scenario:
         self._await_follower(name, ledger)
 
     def fail_back_with_a_locked_version(self, former: ServerSite) -> Callable[[], bytes]:
-        """`former` ends as the follower. The result reads the version that only it has."""
+        """Make `former` the follower. The result reads the version that only it has."""
         if former is not self._primary:
             self.switch("before-failback")
         promoted = self._follower
