@@ -23,6 +23,7 @@ from app.runtime.new_directories import is_litter
 
 SYSTEM: Final = ".minio.sys"
 METADATA: Final = "xl.meta"
+_SERVER_PROGRAMS: Final = ("minio", "silo")  # Silo is a fork of MinIO
 _FOLDER_SUFFIX: Final = "__XLDIR__"  # instead of the slash at the end of a key
 _DOCUMENT_BYTES_MAX: Final = 4 * MIB
 _DEPTH_MAX: Final = 520  # a key has at most 1,024 bytes
@@ -79,7 +80,7 @@ class MinioDrive:
         for process in Path("/proc").glob("[0-9]*"):
             with suppress(OSError):  # it has ended or is hidden; `activity` still shows its writes
                 program, *words = os.fsdecode((process / "cmdline").read_bytes()).split("\0")
-                if os.path.basename(program).startswith("minio") and "server" in words:
+                if os.path.basename(program).startswith(_SERVER_PROGRAMS) and "server" in words:
                     paths = (f"{process}/{'root' if word[0] == '/' else 'cwd'}/{word}" for word in words if word)
                     if any(os.path.isdir(path) and self.root.samefile(path) for path in paths):
                         return int(process.name)

@@ -4,6 +4,7 @@ import json
 import os
 import re
 import shutil
+import subprocess
 from contextlib import closing
 from dataclasses import replace
 from itertools import count
@@ -241,3 +242,11 @@ def test_space_can_be_freed_after_the_system_directory_was_moved_away(settings, 
 )
 def test_digest_ignores_order_and_bookkeeping(first, second, is_same):
     assert (digest_of_meaning(first, b"") == digest_of_meaning(second, b"")) == is_same
+
+
+@pytest.mark.parametrize(("program", "is_seen"), [("minio", True), ("/usr/bin/silo", True), ("other", False)])
+def test_running_server_is_recognized_by_its_program(tmp_path, program, is_seen):
+    command = [program, "-c", "echo; read _", "server", str(tmp_path)]
+    with subprocess.Popen(command, executable="/bin/sh", stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+        process.stdout.readline()
+        assert MinioDrive(tmp_path).server_pid() == (process.pid if is_seen else 0)
