@@ -19,6 +19,7 @@ from app.services.auth.authentication import AccountDirectory
 from app.services.auth.authorization import Authorizer
 from app.services.bucket_migration.copier import VersionCopier, Writers
 from app.services.bucket_migration.read_through import ReadThrough, ReadThroughStore
+from app.services.bucket_migration.source_servers import RecognizedRemotes
 from app.services.s3.copy import ObjectCopier
 from app.services.s3.multipart import MultipartUploads
 from app.services.s3.objects import NewObjectBuilder, Objects
@@ -43,7 +44,7 @@ class MigrationSources:
     """app.ports.remotes.Remotes, with the MinIO volume of a takeover as a further one."""
 
     def __init__(self, remotes: Callable[[], Remotes], volume: Callable[[], RemoteStore]) -> None:
-        self._remotes = remotes
+        self._remotes = cache(lambda: RecognizedRemotes(remotes()))
         self._volume = cache(volume)
 
     def get(self, name: str) -> RemoteStore:

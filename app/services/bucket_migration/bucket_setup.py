@@ -35,6 +35,7 @@ from app.ports.remotes import RemoteRefusal, RemoteStore
 from app.services.auth.principals import PrincipalTranslator
 from app.services.bucket_migration.policy import policy_for_this_server
 from app.services.bucket_migration.source import SourceBucket, SourceFault, SourceUnreachable
+from app.services.bucket_migration.source_servers import MINIO, is_from
 from app.services.s3.buckets import BucketDefaults
 
 _VERSIONING: Final = "versioning"
@@ -202,8 +203,7 @@ class BucketAdopter:
         except SettingUnreadable as error:
             _note_unread(adopted, _VERSIONING, error)
             return
-        headers = response.get("ResponseMetadata", {}).get("HTTPHeaders", {})
-        adopted.is_minio = headers.get("server", "").lower().startswith("minio")
+        adopted.is_minio = is_from(response, MINIO)
         if any(element in response.get("Document", b"") for element in (b"<ExcludedPrefixes", b"<ExcludeFolders>true")):
             adopted.remarks.append(
                 "versioning: the source excludes prefixes or folders; locally it applies to every key"
@@ -217,7 +217,7 @@ class BucketAdopter:
                 adopted.blockers.append(adopted.remarks[-1])
 
     def _adopt_policy(self, remote: RemoteStore, adopted: AdoptedBucket, policy: Mapping[str, Any]) -> None:
-        self._keep(adopted, POLICY_CONFIG, lambda: self._policy(adopted, remote, policy))
+        self._keep(adopted, POLICY_CONFIG, lambda: self._policy(adopted, policy))
         if POLICY_CONFIG in adopted.incomplete and "deny" in policy["Policy"].lower():
             adopted.blockers.append(f"{adopted.remarks[-1]}; without it, requests that it denies would be allowed")
         document = adopted.configs.get(POLICY_CONFIG)
@@ -266,8 +266,8 @@ class BucketAdopter:
         adopted.remarks.append("encryption: the source's KMS keys are not available locally; new objects use SSE-S3")
         return default_encryption_document(SSE_S3)
 
-    def _policy(self, adopted: AdoptedBucket, remote: RemoteStore, response: Mapping[str, Any]) -> bytes | None:
-        text, losses = policy_for_this_server(remote, response)
+    def _policy(self, adopted: AdoptedBucket, response: Mapping[str, Any]) -> bytes | None:
+        text, losses = policy_for_this_server(response)
         adopted.remarks += [f"policy: {loss}" for loss in losses]
         if not text:
             return None

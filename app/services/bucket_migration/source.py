@@ -22,6 +22,7 @@ from app.core.s3.migration import (
 )
 from app.core.s3.object_lock import LEGAL_HOLD_HEADER, MODE_HEADER, RETAIN_UNTIL_HEADER
 from app.ports.remotes import NO_HEADERS, RemoteRefusal, RemoteStore
+from app.services.bucket_migration.source_servers import MINIO, ZAPFS, is_from
 
 _READ_BYTES: Final = 1 * MIB
 _USUAL_PARTS: Final = (8, 5, 16, 64, 10, 15, 32, 50, 100, 128)  # MiB, of aws-cli and the SDKs, rclone, mc and others
@@ -32,7 +33,7 @@ _MD5_CHARS: Final = 32
 _EMPTY_PAGES_MAX: Final = 10_000  # in a row
 _FOLDERS_MAX: Final = 10_000  # for which the permission to read tags is remembered
 _PARTS_SUFFIX: Final = re.compile(r"-([0-9]{1,5})$")
-_SERVERS_THAT_SET_TIMES: Final = ("minio", "zapfs")  # rclone reports the times of files, and calls itself AmazonS3
+_SERVERS_THAT_SET_TIMES: Final = (MINIO, ZAPFS)  # rclone reports the times of files, and calls itself AmazonS3
 _GCS_AS_S3: Final = {"x-amz-interop-list-objects-format": "enabled"}
 _IMPOSSIBLE_KEY: Final = ("XMinioInvalidObjectName", "XMinioInvalidResourceName", "KeyTooLongError")
 _NO_LOCK_CODES: Final = (
@@ -141,8 +142,7 @@ class SourceBucket:
         except S3Error as error:
             url = self.remote.remote.url
             raise SourceUnreachable(f"{url} returned an invalid listing of {self.name}: {error}") from error
-        server = response.get("ResponseMetadata", {}).get("HTTPHeaders", {}).get("server", "")
-        if not server.lower().startswith(_SERVERS_THAT_SET_TIMES):
+        if not is_from(response, *_SERVERS_THAT_SET_TIMES):
             return page
         return page._replace(versions=[version._replace(server_time=True) for version in page.versions])
 

@@ -23,6 +23,7 @@ from app.services.bucket_migration.copier import VersionCopier, Writers
 from app.services.bucket_migration.read_through import ReadThrough, ReadThroughStore
 from app.services.bucket_migration.scan import BucketPass, MovingPlace
 from app.services.bucket_migration.source import SourceBucket
+from app.services.bucket_migration.source_servers import RecognizedRemotes
 from app.services.bucket_migration.verify import BucketComparer, BucketComparison
 from app.services.bucket_migration.worker import MigrationJob
 from app.services.context import ObjectRef, UploadBody
@@ -42,9 +43,9 @@ def migrations_of(zapfs: InProcessServer, there: OtherStore, copier: Any = None)
     defaults = BucketDefaults(OBJECT_WRITER, False, False)
     rules = AdoptionRules(defaults, PrincipalTranslator(zapfs.accounts), lambda name: name == "COLD", [TARGET])
     comparer = BucketComparer(zapfs.store, copier, lambda: None)
-    return Migrations(
-        MigrationParts(zapfs.store, zapfs.accounts.state, there, BucketAdopter(rules), comparer, zapfs.sources, "node")
-    )
+    remotes, adopter = RecognizedRemotes(there), BucketAdopter(rules)
+    parts = MigrationParts(zapfs.store, zapfs.accounts.state, remotes, adopter, comparer, zapfs.sources, "node")
+    return Migrations(parts)
 
 
 class Move:
@@ -67,7 +68,8 @@ class Move:
         self.copier = VersionCopier(zapfs.store, writers, zapfs.sources)
         self.admin = migrations_of(zapfs, there, self.copier)
         self.logged: list[dict[str, Any]] = []
-        self.job = MigrationJob(zapfs.store, self.copier, there, zapfs.sources, "node", self._log)
+        remotes = RecognizedRemotes(there)
+        self.job = MigrationJob(zapfs.store, self.copier, remotes, zapfs.sources, "node", self._log)
         if started:
             self.admin.start(MigrationRequest("m", remote, "owner", force=forced), dry_run=False)
         else:
@@ -76,7 +78,7 @@ class Move:
             configs = {MIGRATION_CONFIG: moving.document(), SHARED_CONFIG: b"{}"}
             owner = zapfs.call().caller.canonical_id
             zapfs.store.bucket_create(Bucket(b"b" * 16, NAME, owner, zapfs.now_ms, versioning=state, configs=configs))
-        through = ReadThrough(zapfs.store, lambda: self.copier, lambda: there)
+        through = ReadThrough(zapfs.store, lambda: self.copier, lambda: remotes)
         self.store = ReadThroughStore(zapfs.store, through)
         guard = Authorizer(self.store, zapfs.guard.directory)  # type: ignore[arg-type]
         self.objects = Objects(self.store, zapfs.blobs, zapfs.reading, guard, zapfs.drafts, limits.INLINE_BYTES_MAX)  # type: ignore[arg-type]

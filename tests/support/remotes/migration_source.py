@@ -46,7 +46,7 @@ class OtherStore:
     """One bucket, `versioned` or not. `faults`: by operation or key, called before the response. `order`: of keys in
     listings. `settings`: documents by operation. `denied`: operations that the access key may not use. `unlisted`: keys
     that the version listing omits. `markers_last`: a page has all versions, then all delete markers.
-    `server`: the Server header."""
+    `server`: the Server header. `owner`: the ID of the buckets' owner."""
 
     def __init__(self, versioned: bool = True) -> None:
         self.remote = Remote("old", "http://old", "us-east-1", "K", b"", 1, requests=8)
@@ -62,6 +62,7 @@ class OtherStore:
         self.markers_last = False
         self.buckets = ["photos"]
         self.server = ""
+        self.owner = ""
 
     def get(self, _: str) -> "OtherStore":
         return self
@@ -90,7 +91,8 @@ class OtherStore:
         if operation == "list_buckets":
             first = int(given.get("ContinuationToken", 0))
             more = {"ContinuationToken": str(first + self.page)} if first + self.page < len(self.buckets) else {}
-            return {"Buckets": [{"Name": name} for name in self.buckets[first : first + self.page]], **more}
+            names = [{"Name": name} for name in self.buckets[first : first + self.page]]
+            return {"Buckets": names, "Owner": {"ID": self.owner}, **more}
         if operation.startswith("list_object"):
             return self._response(self._listing({**given, "versions": operation == "list_object_versions"}))
         if "Key" not in given:
@@ -111,6 +113,7 @@ class OtherStore:
 
     def _headers(self, found: Stored) -> dict[str, str]:
         headers = {"etag": f'"{found.etag}"', "last-modified": http_date(found.modified_ms), **found.headers}
+        headers["server"] = self.server
         headers |= {"x-amz-version-id": found.version} if found.version else {}
         if found.tags and "get_object_tagging" not in self.denied:
             headers["x-amz-tagging-count"] = str(len(found.tags))
