@@ -103,7 +103,9 @@ class ComparedBucketShape(Shape):
     written locally. `different`, `missing`, `gone`: copies that differ, are missing locally, or no longer exist at the
     source. `different_settings`: bucket settings that differ. `unchecked`: versions and settings that could not be read
     at the source. `differences` lists the first of all these. `notes`: known limitations. `digest`: SHA-256 over the
-    key, id, size and ETag of all identical versions."""
+    key, id, size and ETag of all identical versions. `reread`: copies whose ETag at MinIO is not the MD5 of their
+    data, which two equal reads confirmed instead; 0 once the bucket is finished. `removed`: copies that the migration
+    has deleted, because they were deleted at the source."""
 
     bucket: str
     listed: int
@@ -120,6 +122,8 @@ class ComparedBucketShape(Shape):
     different_settings: int
     unchecked: int
     notes: list[str]
+    reread: int = 0
+    removed: int = 0
 
 
 class MigrationReportShape(Shape):

@@ -11,6 +11,10 @@ from app.core.s3.migration import DIFFERS
 _ALL: Final = "/v1/migrations"
 _ONE: Final = _ALL + "/{name}"
 _COLUMNS: Final = ("bucket", "passes", "versions", "bytes", "copied", "removed", "failed", "finished")
+_RARE_COUNTS: Final = {  # a report without them keeps the text and the digest that 0.6.0 printed
+    "removed": "  removed           {} copies, because they were deleted at the source",
+    "reread": "  read twice        {} versions, because their ETag at the source does not match their data",
+}
 
 
 def new_migration(given: Arguments) -> RequestBody:
@@ -79,6 +83,7 @@ def format_report(report: Mapping[str, Any]) -> list[str]:
             f"  changed locally   {bucket['changed_here']} removed or changed, {bucket['written_here']} written",
             f"  mismatched        {bucket['missing']} missing, {bucket['different']} different",
             f"  local only        {bucket['gone']} deleted at the source",
+            *(text.format(bucket[name]) for name, text in _RARE_COUNTS.items() if bucket.get(name)),
             f"  bucket settings   {bucket.get('different_settings', 0)} different",
             f"  not checked       {bucket.get('unchecked', 0)} versions and settings",
             f"  combined SHA-256  {bucket['digest']}",

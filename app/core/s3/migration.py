@@ -230,6 +230,18 @@ def amendment_note(version: Version, attribute: str) -> str:
     return f"{removal_notes(version.bucket_id)}{attribute}/{place.hexdigest()}"
 
 
+def reread_note(bucket_id: BucketId, version: SourceVersion) -> str:
+    """Name of the note that two equal reads confirmed the data of a version, because its ETag did not. It is deleted
+    with the removal notes."""
+    place = blake2b(version.key + version.stored_id + version.etag.encode(), digest_size=20)
+    return f"{reread_notes(bucket_id)}{place.hexdigest()}"
+
+
+def reread_notes(bucket_id: BucketId) -> str:
+    """The name prefix of those notes. It sorts after the notes about removed versions."""
+    return f"{removal_notes(bucket_id)}reread/"
+
+
 def changed_attributes(one: Attributes, other: Attributes) -> list[str]:
     """Which of "tags", "retention" and "hold" differ."""
     pairs = (

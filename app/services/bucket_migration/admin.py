@@ -57,6 +57,7 @@ _ALL_BUCKETS: Final = "migration-all-buckets/"  # notes of the migrations that w
 _BUCKETS_AT_ONCE: Final = 8  # whose settings are read
 _NAMED_MAX: Final = 10  # items in one error message
 _HIDDEN_KEYS: Final = "not checked: MinIO does not list objects below another object, such as a/b if a exists"
+_LATER_COUNTS: Final = ("reread", "removed")  # stored beside the rows of a report, in which 0.6.0 rejects them
 _SOURCE_ERRORS: Final = (StoreError, RemoteRefusal, SourceFault, S3Error)
 
 
@@ -404,7 +405,8 @@ class Migrations:
             found["ended_ms"] = self._parts.sources.now_ms()
             found["problem"] = f"the node that ran the comparison was stopped. Run: zapfs admin migrate verify {name}"
             self._store.note_put(_REPORTS + name, json.dumps(found).encode())
-        return found
+        counts = found.pop("counts", {})
+        return {**found, "buckets": [row | counts.get(row["bucket"], {}) for row in found["buckets"]]}
 
     def _compare(self, migration: Migration) -> None:
         begun_ms, found = self._parts.sources.now_ms(), [BucketComparison(name) for name in migration.buckets]
@@ -413,10 +415,12 @@ class Migrations:
 
         def save(ended_ms: int = 0) -> None:
             rows = [asdict(each) for each in found]
+            counts = {row["bucket"]: {name: row.pop(name) for name in _LATER_COUNTS} for row in rows}
             head = {
                 "migration": migration.name,
                 "remote": migration.remote,
                 "problem": "; ".join(problems[:_NAMED_MAX]),
+                "counts": counts,
             }
             note = {**head, "begun_ms": begun_ms, "ended_ms": ended_ms, "buckets": rows, "unmigrated": unmigrated}
             self._store.note_put(_REPORTS + migration.name, json.dumps(note).encode())
@@ -446,6 +450,7 @@ class Migrations:
         self._lease(migration.name).release()
 
     def _compare_bucket(self, migration: Migration, found: BucketComparison) -> None:
+        found.removed = read_progress(self._store, migration.name, found.bucket).removed
         remote, bucket = self._parts.remotes.get(migration.remote), self._store.bucket_get(found.bucket)
         moving = moving_bucket(bucket) or MovingBucket("", "", bucket.name, bucket.created_ms, source_versioned=False)
         adopted = self._adopt(remote, moving.source)

@@ -1,5 +1,6 @@
 """Copies the versions of a bucket that is being migrated: each once, in its original order, with all its attributes."""
 
+from base64 import b64decode
 from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
 from dataclasses import replace
@@ -37,14 +38,17 @@ from app.core.s3.migration import (
     missing_versions,
     null_removal_note,
     removal_note,
+    reread_note,
 )
-from app.core.s3.multipart import COMPOSITE, completed_checksum, completed_etag
+from app.core.s3.multipart import COMPOSITE, completed_etag
 from app.core.s3.replication import change_tasks
 from app.core.s3.versions import version_ref_of
 from app.core.trusted_date import UNKNOWN_STAMP_MS
 from app.ports.metadata import Announce, Completion, MetadataStore, VersionCheck
 from app.services.bucket_migration.kept_copies import is_kept
+from app.services.bucket_migration.received_parts import READS_DIFFER, ReceivedParts, verify_parts
 from app.services.bucket_migration.source import (
+    SourceBody,
     SourceBucket,
     SourceChanged,
     SourceFault,
@@ -52,6 +56,7 @@ from app.services.bucket_migration.source import (
     is_md5,
     part_count,
 )
+from app.services.bucket_migration.source_servers import MINIO, is_from
 from app.services.context import SYSTEM, ClockAndIds, ObjectRef, RequestContext, UploadBody
 from app.services.events import write_tasks
 from app.services.lookups import has_note
@@ -214,22 +219,39 @@ class VersionCopier:
         origin: VersionOrigin,
         check: VersionCheck | None,
     ) -> None:
-        def put(*, check_md5: bool) -> None:
-            with closing(source.open(version)) as body:
-                found = source.describe(version, body.answer, locks=bucket.object_lock)
-                declared = _declared(version, found)
-                if declared.content_md5 is None:
-                    source.verify_blocks(version)
-                declared = declared if check_md5 else replace(declared, content_md5=None)
-                target, options = ObjectRef(bucket.name, version.key), self._options(bucket, found, origin)
-                self._writers.objects.put(self._call(), target, options, UploadBody(body, declared), None, check)
-
+        """Data from MinIO that does not match its ETag is read again, and must then match the first read."""
+        with closing(source.open(version)) as body:
+            try:
+                self._put(bucket, body, origin, check)
+                return
+            except S3Error as error:
+                first_md5 = _received_md5(error)
+                if first_md5 is None or not (source.verify_blocks(version) or is_from(body.answer, MINIO)):
+                    raise
+        note = reread_note(bucket.bucket_id, version)
+        if not source.is_volume:  # whose blocks are verified
+            self._store.note_put(note, b"")  # first, so that the report omits no copy
         try:
-            put(check_md5=True)
+            with closing(source.open(version)) as body:
+                self._put(bucket, body, origin, check, first_md5)
         except S3Error as error:
-            if error.code != "BadDigest" or not source.verify_blocks(version):
+            if _received_md5(error) is None:
                 raise
-            put(check_md5=False)  # the data is intact, and its ETag only looks like an MD5
+            self._store.note_put(note, None)
+            raise SourceFault(READS_DIFFER) from error
+
+    def _put(
+        self, bucket: Bucket, body: SourceBody, origin: VersionOrigin, check: VersionCheck | None, md5: bytes = b""
+    ) -> None:
+        """`md5`: what the data must match in place of its ETag."""
+        source, version = body.source, body.version
+        found = source.describe(version, body.answer, locks=bucket.object_lock)
+        declared = _declared(version, found)
+        if declared.content_md5 is None:
+            source.verify_blocks(version)
+        declared = replace(declared, content_md5=md5) if md5 else declared
+        target, options = ObjectRef(bucket.name, version.key), self._options(bucket, found, origin)
+        self._writers.objects.put(self._call(), target, options, UploadBody(body, declared), None, check)
 
     def _copy_parts(
         self,
@@ -261,9 +283,7 @@ class VersionCopier:
             parts = self._parts(upload)[: len(sizes)]
             if [part.size for part in parts] != sizes:
                 raise Conflict("the parts were changed")
-            if completed_etag(parts) != version.etag and self._has_intact_blocks(source, version, upload):
-                is_exact = False  # its ETag is not made of MD5s
-            checksum = self._verified_checksum(upload, version, found, parts, is_exact)
+            checksum = self._verified_checksum(upload, ReceivedParts(source, version, found, parts, is_exact))
             attributes = replace(upload.attributes, tags=found.tags, lock=options.lock)  # may have changed meanwhile
             self._complete(
                 bucket, replace(upload, attributes=attributes), parts, origin._replace(checksum=checksum), check
@@ -274,43 +294,16 @@ class VersionCopier:
         except (Missing, Conflict) as error:
             raise PlaceTaken("another process is copying the same version") from error
 
-    def _has_intact_blocks(self, source: SourceBucket, version: SourceVersion, upload: Upload) -> bool:
-        """Whether the received parts are the verified data of a volume. They may be from before a repair."""
+    def _verified_checksum(self, upload: Upload, received: ReceivedParts) -> Checksum | None:
+        """The checksum to store. Aborts the upload and raises SourceFault if the parts are not the source's data."""
         try:
-            if not source.verify_blocks(version):
-                return False
-            start = 0
-            for part in self._parts(upload):
-                if source.md5_of(version, start, part.size) != part.etag:
-                    raise SourceChanged("it was changed at the source")
-                start += part.size
+            checksum, was_reread = verify_parts(received, upload.attributes.encryption)
         except SourceFault:
             self._abort(upload)
             raise
-        return True
-
-    def _verified_checksum(
-        self, upload: Upload, version: SourceVersion, found: SourceObject, parts: Sequence[Part], is_exact: bool
-    ) -> Checksum | None:
-        """The checksum to store, after comparing the parts with the source's ETag and checksum as far as these allow.
-        `is_exact`: the parts are those of the source. Aborts the upload and raises SourceFault for a mismatch."""
-        sealed, theirs = upload.attributes.encryption, checksum_of(found.headers)
-        has_md5 = is_exact and found.has_md5_etags and (sealed is None or sealed.scheme == SSE_S3)
-        has_md5 &= is_md5(version.etag.partition("-")[0])
-        if has_md5 and completed_etag(parts) != version.etag:
-            self._abort(upload)
-            raise SourceFault(f"the received data does not match its ETag {version.etag}")
-        if theirs is None:
-            return completed_checksum("", "", parts)
-        kinds = (COMPOSITE, "FULL_OBJECT") if theirs.algorithm in checksums.COMBINABLE else (COMPOSITE,)
-        for kind in kinds:  # Garage does not say which kind it is
-            ours = completed_checksum(theirs.algorithm, kind, parts)
-            if ours is not None and ours.value.partition("-")[0] == theirs.value.partition("-")[0]:
-                return ours
-        if is_exact and not has_md5 and theirs.kind in kinds:
-            self._abort(upload)
-            raise SourceFault(f"the data does not match its {theirs.algorithm} checksum {theirs.value}")
-        return theirs
+        if was_reread:
+            self._store.note_put(reread_note(upload.bucket_id, received.version), b"")
+        return checksum
 
     def _complete(
         self,
@@ -487,6 +480,12 @@ def _declared(version: SourceVersion, found: SourceObject) -> DeclaredChecksums:
         )
     except ValueError as error:
         raise SourceFault(f"the source reports an invalid {checksum.algorithm} checksum: {error}") from error
+
+
+def _received_md5(error: S3Error) -> bytes | None:
+    """Of a body that was rejected for its MD5; None for any other error."""
+    is_mismatch = error.code == "BadDigest" and "CalculatedDigest" in error.fields
+    return b64decode(error.fields["CalculatedDigest"]) if is_mismatch else None
 
 
 def _reason(error: S3Error) -> str:

@@ -47,6 +47,7 @@ from app.core.s3.migration import (
     progress_note,
     removal_note,
     removal_notes,
+    reread_notes,
 )
 from app.core.s3.versions import MIGRATION_CONFIG
 from app.ports.metadata import (
@@ -197,7 +198,8 @@ class ReadThrough:
         here, last_here = self._keys_here(bucket, start, stop, limit)
         ends = [last for last in (last_there, last_here) if last is not None]
         last = min(ends) if ends else None
-        removals = bool(self._store.notes_scan(removal_notes(bucket.bucket_id), "", 1))
+        notes = self._store.notes_scan(removal_notes(bucket.bucket_id), "", 1)
+        removals = any(not name.startswith(reread_notes(bucket.bucket_id)) for name, _ in notes)
         found = []
         for key in sorted(here.keys() | there.keys()):
             if last is not None and key > last:

@@ -10,7 +10,7 @@ from uuid import UUID
 
 from app.core.callbacks import do_nothing
 from app.core.errors import S3Error, Unavailable
-from app.core.limits import LIST_KEYS_MAX, MIB, PART_NUMBER_MAX
+from app.core.limits import LIST_KEYS_MAX, MIB, PART_NUMBER_MAX, PUT_BYTES_MAX
 from app.core.model import NO_LOCK, NULL_VERSION, ObjectLock, Version, parse_http_date
 from app.core.s3.migration import (
     VOLUME_REMOTE,
@@ -66,11 +66,13 @@ class SourceArchived(SourceFault):
 
 
 class SourceObject(NamedTuple):
-    """An object of the source. `headers`: of the response, by lower-case name."""
+    """An object of the source. `headers`: of the response, by lower-case name. `is_from_minio`: its ETag may only
+    look as if it were made of MD5s, as with `--no-compat`, in FS mode, and in some releases up to 2021."""
 
     headers: Mapping[str, str]
     tags: Mapping[str, str]
     lock: ObjectLock = NO_LOCK
+    is_from_minio: bool = False
 
     @property
     def is_encrypted(self) -> bool:
@@ -259,7 +261,7 @@ class SourceBucket:
             lock = lock_of({**headers, **omitted})
         except ValueError as error:
             raise SourceFault(f"its Object Lock cannot be interpreted: {error}") from error
-        return SourceObject(headers, self._tags(version, headers, thorough), lock)
+        return SourceObject(headers, self._tags(version, headers, thorough), lock, is_from(response, MINIO))
 
     def _has_subresources(self) -> bool:
         """False for a store that ignores `?tagging` and the like, such as rclone. It has neither tags nor locks, and
@@ -303,8 +305,10 @@ class SourceBucket:
         """The sizes of an object's parts, and whether the source reported them. Otherwise they are sizes that clients
         commonly use, and the ETag proves nothing."""
         count = part_count(version.etag)
-        if count == 1:
+        if count == 1 and version.size <= PUT_BYTES_MAX:
             return [version.size], True
+        if count == 1:  # MinIO's FS mode reports one part for a file of any size
+            count = 0
         sizes: list[int | None] = []
         total = 0
         while len(sizes) < count and total <= version.size and sizes.count(None) < 2:
@@ -426,8 +430,8 @@ class SourceBody:
 
     def __init__(self, source: SourceBucket, version: SourceVersion, start: int, length: int) -> None:
         self.length = length
-        self._source = source
-        self._version = version
+        self.source = source
+        self.version = version
         self._at = start
         self._end = start + length
         self._openings = 1
@@ -461,10 +465,10 @@ class SourceBody:
                 if piece:
                     return piece
             if self._openings == _OPENINGS_MAX:
-                raise SourceFault(f"the source keeps closing the connection at byte {at} of {self._version.size}")
+                raise SourceFault(f"the source keeps closing the connection at byte {at} of {self.version.size}")
             self._openings += 1
             self.close()
-            self.answer = self._source.ask_for_bytes(self._version, at, self._end - at)
+            self.answer = self.source.ask_for_bytes(self.version, at, self._end - at)
 
     def close(self) -> None:
         """Idempotent."""

@@ -21,6 +21,7 @@ from app.core.s3.migration import (
     amendment_note,
     changed_attributes,
     checksum_of,
+    reread_note,
     settings_note,
 )
 from app.core.s3.object_lock import COMPLIANCE
@@ -45,7 +46,8 @@ class BucketComparison:
     locally. `different`, `missing`, `gone`: copies that differ, that do not exist, and that the source no longer has.
     `different_settings`: of the bucket. `unchecked`: versions and settings that could not be read at the source.
     `differences` names the first of all these. `notes`: known limits. `digest`: SHA-256 over key, id, size and ETag of
-    all identical versions, a line each."""
+    all identical versions, a line each. `reread`: copies that a second read confirmed, because their ETag did not.
+    `removed`: copies that the migration has deleted, because the source had."""
 
     bucket: str
     listed: int = 0
@@ -62,6 +64,8 @@ class BucketComparison:
     different_settings: int = 0
     unchecked: int = 0
     notes: list[str] = field(default_factory=list)
+    reread: int = 0
+    removed: int = 0
 
     @property
     def is_complete(self) -> bool:
@@ -172,6 +176,8 @@ class _Comparison:
                 found.changed_here += 1
                 continue
             if copy is not None:
+                was_reread = self._copier.has_note(reread_note(bucket.bucket_id, version))
+                found.reread += was_reread  # not in one statement: other keys are counted meanwhile
                 with self._asking(version.key, version.version):
                     same += [version] if self._is_same(version, copy, above) else []
             elif version.stored_id in own or self._copier.was_removed(bucket, version):
