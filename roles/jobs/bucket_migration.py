@@ -3,6 +3,7 @@
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
+from time import monotonic
 from typing import Final
 
 import gevent
@@ -23,9 +24,11 @@ from app.services.auth.principals import PrincipalTranslator
 from app.services.background.pending_work import PendingWork
 from app.services.bucket_migration.admin import MigrationParts, Migrations
 from app.services.bucket_migration.bucket_setup import AdoptionRules, BucketAdopter
+from app.services.bucket_migration.room import BACKGROUND_SHARE, CopyRoom
 from app.services.bucket_migration.verify import BucketComparer
 from app.services.bucket_migration.worker import MigrationJob, read_progress
 from app.services.lookups import read_note
+from app.services.placement.usable_space import usable_space
 from app.services.s3.buckets import BucketDefaults
 from roles.jobs.extensions import minio_extensions
 from roles.jobs.read_through import CopierDeps, build_copier, migration_sources
@@ -41,9 +44,9 @@ def start(
 ) -> Component:
     """Start to copy. `holder`: this node's name in leases. `arns`: of notification targets."""
     settings, cluster = running.config.settings, deps.cluster
-    copier = build_copier(
-        running, CopierDeps(deps.store, deps.chunks, AccountDirectory(deps.cluster), deps.sealing, deps.profiles)
-    )
+    space = partial(usable_space, deps.chunks)
+    copying = CopierDeps(deps.store, deps.chunks, AccountDirectory(cluster), deps.sealing, deps.profiles)
+    copier = build_copier(running, copying, CopyRoom(space, BACKGROUND_SHARE, monotonic, gevent.sleep))
     report = running.failure_reporter("migrations", "migration deferred")
 
     def failed(_level: str, _event: str, task: str, bucket: str, reason: str) -> None:
@@ -59,7 +62,7 @@ def start(
     running.at_end(job.stop)
     adopter = build_adopter(settings, cluster, deps.profiles.knows, arns)
     comparer = BucketComparer(deps.store, copier, partial(gevent.sleep, 0))
-    parts = MigrationParts(deps.store, cluster.state, remotes, adopter, comparer, CLOCK_AND_IDS, holder)
+    parts = MigrationParts(deps.store, cluster.state, remotes, adopter, comparer, CLOCK_AND_IDS, holder, space)
     migrations = Migrations(parts)
     endpoints = [*migration_endpoints(migrations), *remote_bucket_endpoints(deps.remotes)]
 

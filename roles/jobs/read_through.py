@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 from functools import cache, partial
+from time import monotonic
 from typing import NamedTuple, cast
 
 from app.config.volume import MINIO_INDEX
@@ -19,7 +20,9 @@ from app.services.auth.authentication import AccountDirectory
 from app.services.auth.authorization import Authorizer
 from app.services.bucket_migration.copier import VersionCopier, Writers
 from app.services.bucket_migration.read_through import ReadThrough, ReadThroughStore
+from app.services.bucket_migration.room import ON_DEMAND_SHARE, CopyRoom
 from app.services.bucket_migration.source_servers import RecognizedRemotes
+from app.services.placement.usable_space import usable_space
 from app.services.s3.copy import ObjectCopier
 from app.services.s3.multipart import MultipartUploads
 from app.services.s3.objects import NewObjectBuilder, Objects
@@ -69,7 +72,7 @@ def migration_sources(running: WorkerProcess, remotes: Callable[[], Remotes]) ->
     return MigrationSources(remotes, volume)
 
 
-def build_copier(running: WorkerProcess, deps: CopierDeps) -> VersionCopier:
+def build_copier(running: WorkerProcess, deps: CopierDeps, room: CopyRoom) -> VersionCopier:
     """Copies versions in the name of the server: no policy, quota or lock of a client stops it."""
     settings, store = running.config.settings, deps.store
     guard, classes = Authorizer(store, deps.directory), frozenset((*settings.storage_classes, STANDARD))
@@ -81,7 +84,7 @@ def build_copier(running: WorkerProcess, deps: CopierDeps) -> VersionCopier:
     copying = ObjectCopier(objects, blobs, reader, guard, builder)
     uploads = MultipartUploads(blobs, guard, builder, copying)
     writers = Writers(objects, uploads, builder, lambda name: name in classes or deps.profiles.knows(name))
-    return VersionCopier(store, writers, CLOCK_AND_IDS)
+    return VersionCopier(store, writers, CLOCK_AND_IDS, room)
 
 
 def reading_through(
@@ -89,5 +92,6 @@ def reading_through(
 ) -> MetadataStore:
     """The store of an S3 worker, which also has what moving buckets still have elsewhere."""
     sources = migration_sources(running, remotes)
-    through = ReadThrough(deps.store, partial(build_copier, running, deps), lambda: sources, catch_up)
+    room = CopyRoom(partial(usable_space, deps.chunks), ON_DEMAND_SHARE, monotonic)
+    through = ReadThrough(deps.store, partial(build_copier, running, deps, room), lambda: sources, catch_up)
     return cast("MetadataStore", ReadThroughStore(deps.store, through))

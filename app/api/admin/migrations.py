@@ -15,9 +15,9 @@ from app.services.bucket_migration.verify import BucketComparison
 class NewMigrationShape(Shape):
     """A bucket migration to start. `remote`: the source. `buckets`: the buckets to copy; all of them if none is
     specified. `account`: the name of the account that will own them, by default the operator's. `paused`: copy only
-    objects that clients request, until the migration is resumed. `dry_run`: only report settings that cannot be
-    migrated. `force`: start although settings that protect data cannot be read or translated. `use_empty_buckets`:
-    accept local buckets that exist but are empty; the source's settings replace theirs."""
+    objects that clients request, until the migration is resumed. `dry_run`: only report sizes, and settings that
+    cannot be migrated. `force`: start although settings that protect data cannot be read or translated.
+    `use_empty_buckets`: accept local buckets that exist but are empty; the source's settings replace theirs."""
 
     name: str
     remote: str
@@ -60,7 +60,8 @@ class MovingBucketShape(Shape):
     has reached. `versions`, `bytes`: totals that the source listed in the last pass. `copied`, `copied_bytes`: totals
     copied in all passes. `removed`: versions deleted at the source after they were copied. `failed`: keys that could
     not be copied in the last pass; `failures` lists the first ones. `problem`: why the bucket makes no progress.
-    `quota_bytes`: in a dry run, the quota at the source; otherwise 0."""
+    `quota_bytes`: in a dry run, the quota at the source; otherwise 0. `accuracy`: in a dry run, that of `versions` and
+    `bytes`: exact, estimate (MinIO's last scan), minimum (the listing was cut short) or unknown; otherwise ""."""
 
     bucket: str
     passes: int
@@ -76,12 +77,14 @@ class MovingBucketShape(Shape):
     finished: bool
     remarks: list[str]
     quota_bytes: int = 0
+    accuracy: str = ""
 
 
 class MigrationShape(Shape):
     """A bucket migration. `state`: starting, running, paused, finishing, finished, cancelling or cancelled. The
     `remarks` of each bucket list settings that were not migrated. Its own `remarks` are about the users and
-    server settings of a MinIO volume."""
+    server settings of a MinIO volume. `room_bytes`: in a dry run, the usable free space without the part that is kept
+    for clients. `warning`: in a dry run, says that the buckets do not fit."""
 
     name: str
     remote: str
@@ -89,6 +92,8 @@ class MigrationShape(Shape):
     created: str
     buckets: list[MovingBucketShape]
     remarks: list[str] = Field(default_factory=list)
+    room_bytes: int | None = None
+    warning: str = ""
 
 
 class MigrationsShape(Shape):
@@ -212,6 +217,7 @@ def _shape(view: MigrationView) -> MigrationShape:
                 finished=progress.closed,
                 remarks=list(migration.remarks.get(name, ())),
                 quota_bytes=view.quotas.get(name, 0),
+                accuracy=view.accuracies.get(name, ""),
             )
         )
     return MigrationShape(
@@ -221,6 +227,8 @@ def _shape(view: MigrationView) -> MigrationShape:
         created=iso_time_or_empty(migration.created_ms),
         buckets=buckets,
         remarks=list(migration.remarks.get("", ())),
+        room_bytes=view.room_bytes,
+        warning=view.space_warning,
     )
 
 

@@ -11,6 +11,11 @@ from app.core.s3.migration import DIFFERS
 _ALL: Final = "/v1/migrations"
 _ONE: Final = _ALL + "/{name}"
 _COLUMNS: Final = ("bucket", "passes", "versions", "bytes", "copied", "removed", "failed", "finished")
+_INEXACT: Final = {
+    "estimate": "its size is that of MinIO's last scan",
+    "minimum": "it is larger than shown, because it was not listed completely; check its size at the source",
+    "unknown": "its size is unknown, because it was not listed in time; check its size at the source",
+}
 _RARE_COUNTS: Final = {  # a report without them keeps the text and the digest that 0.6.0 printed
     "removed": "  removed           {} copies, because they were deleted at the source",
     "reread": "  read twice        {} versions, because their ETag at the source does not match their data",
@@ -37,7 +42,17 @@ def format_migration(report: Mapping[str, Any]) -> list[str]:
         more = bucket["failed"] - len(bucket["failures"])
         lines += [f"{name}: {more} more keys were not copied or differ"] if more > 0 else []
         lines += [f"note: {name}: {remark}" for remark in bucket["remarks"]]
-    return lines + [f"note: {remark}" for remark in report.get("remarks", ())]
+    return [*lines, *(f"note: {remark}" for remark in report.get("remarks", ())), *_format_space(report)]
+
+
+def _format_space(plan: Mapping[str, Any]) -> list[str]:
+    """Only a dry run has these fields."""
+    buckets = plan["buckets"]
+    lines = [f"note: {each['bucket']}: {text}" for each in buckets if (text := _INEXACT.get(each.get("accuracy")))]
+    if plan.get("room_bytes") is not None:
+        size = format_size(sum(each["bytes"] for each in buckets))
+        lines.append(f"space: {size} to copy, room for {format_size(plan['room_bytes'])}")
+    return [*lines, f"warning: {plan['warning']}"] if plan.get("warning") else lines
 
 
 def _format_failure(failure: Mapping[str, str]) -> str:

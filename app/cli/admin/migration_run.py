@@ -33,6 +33,8 @@ class _Run:
             self._import_users(request["remote"])
             self._set_quotas(status)
             if not given["dry_run"]:
+                if status.get("warning"):
+                    print_error(f"warning: {status['warning']}")
                 status = self._send("POST", "/v1/migrations", request)
         elif status["remote"] != request["remote"] or {*request["buckets"]} - {b["bucket"] for b in status["buckets"]}:
             raise ValueError(f"the migration {given['name']} has another source or other buckets; choose another name")

@@ -76,6 +76,13 @@ class Capacity:
         counted = {n: float(count) for n, count in chunks.items() if count and n in placement.profiles}
         self._chunks = counted or dict.fromkeys(placement.classes.values(), 1.0)
 
+    @classmethod
+    def of_devices(cls, placement: Placement, reports: Sequence[DeviceReport]) -> "Capacity":
+        """For a process that has asked the devices instead of the managers. No device counts as down."""
+        capacity = cls(placement, {})
+        capacity._reports, capacity._down = {each.number: each for each in reports}, set()
+        return capacity
+
     def measured(self, *states: str) -> dict[int, Fill]:
         """The current fill of the devices in these states, as far as they have reported it."""
         return {

@@ -28,10 +28,12 @@ from app.core.s3.migration import (
     progress_note,
     recheck_note,
 )
+from app.core.sizes import rounded_size
 from app.ports.metadata import MetadataStore
 from app.ports.remotes import RemoteRefusal, Remotes, RemoteStore
 from app.services.bucket_migration.bucket_setup import AdoptedBucket, BucketAdopter, is_redirect
 from app.services.bucket_migration.empty_buckets import replacement, why_unusable
+from app.services.bucket_migration.room import Measure, room_for_copies
 from app.services.bucket_migration.settings_check import (
     SettingsComparison,
     compare_settings,
@@ -41,6 +43,7 @@ from app.services.bucket_migration.settings_check import (
     translate_policy,
 )
 from app.services.bucket_migration.source import SourceBucket, SourceFault
+from app.services.bucket_migration.survey import list_buckets, measure_buckets
 from app.services.bucket_migration.verify import BucketComparer, BucketComparison
 from app.services.bucket_migration.worker import read_progress
 from app.services.context import ClockAndIds
@@ -63,12 +66,26 @@ _SOURCE_ERRORS: Final = (StoreError, RemoteRefusal, SourceFault, S3Error)
 
 class MigrationView(NamedTuple):
     """A migration, and how far each of its buckets is. `quotas`: of a dry run, in bytes at the source.
-    `incomplete`: of a dry run, the buckets with settings that are left out."""
+    `incomplete`: of a dry run, the buckets with settings that are left out. `accuracies`: of a dry run, how exact the
+    sizes in `progress` are; see SurveyedBucket. `room_bytes`: of a dry run, what the copy may take, if known."""
 
     migration: Migration
     progress: Mapping[str, BucketProgress]
     quotas: Mapping[str, int] = MappingProxyType({})
     incomplete: Sequence[str] = ()
+    accuracies: Mapping[str, str] = MappingProxyType({})
+    room_bytes: int | None = None
+
+    @property
+    def space_warning(self) -> str:
+        """Of a dry run; "" unless the buckets are known not to fit."""
+        size = sum(bucket.seen_bytes for bucket in self.progress.values())
+        if self.room_bytes is None or size <= self.room_bytes:
+            return ""
+        return (
+            f"the buckets hold {rounded_size(size)}, but the copy has room for only {rounded_size(self.room_bytes)}, "
+            "and would then wait; add disks, or migrate fewer buckets at a time"
+        )
 
     @property
     def shown_state(self) -> str:
@@ -96,8 +113,8 @@ class MigrationRequest(NamedTuple):
 
 
 class MigrationParts(NamedTuple):
-    """What Migrations works with. `state()`: the control state. `holder`: name of this node. `comparer`: None in a
-    process that only starts migrations."""
+    """What Migrations works with. `state()`: the control state. `holder`: name of this node. `comparer`, `space`:
+    None in a process that only starts migrations."""
 
     store: MetadataStore
     state: Callable[[], ClusterState]
@@ -106,6 +123,7 @@ class MigrationParts(NamedTuple):
     comparer: BucketComparer | None
     sources: ClockAndIds
     holder: str
+    space: Measure | None = None
 
 
 class Migrations:
@@ -143,7 +161,7 @@ class Migrations:
 
     def start(self, wanted: MigrationRequest, *, dry_run: bool) -> MigrationView:
         """Create the buckets here, which respond at once, and begin to copy. `dry_run`: only say what cannot come
-        along."""
+        along, and whether the data fits."""
         name, remote_name, account, buckets, paused, force, use_empty, finish, _ = wanted
         if not _NAME.fullmatch(name):
             raise CommandRefused("InvalidInput", "name must be 1..64 lower-case letters, digits or inner hyphens")
@@ -176,7 +194,7 @@ class Migrations:
             remarks=_remarks(wanted, adopted),
         )
         if dry_run:
-            return _preview(migration, adopted)
+            return self._preview(migration, remote, adopted)
         for bucket in migration.buckets:  # what an earlier migration of this name left
             self._store.note_put(progress_note(name, bucket), None)
         self._store.note_put(_REPORTS + name, None)
@@ -185,6 +203,23 @@ class Migrations:
         for each in adopted:
             self._create(migration, each, empty.get(each.name))
         return self._write(replace(migration, state="paused" if paused else "finishing" if finish else "running"))
+
+    def _preview(self, migration: Migration, remote: RemoteStore, adopted: Sequence[AdoptedBucket]) -> MigrationView:
+        view = MigrationView(
+            migration,
+            {each.name: BucketProgress() for each in adopted},
+            {each.name: each.quota_bytes for each in adopted},
+            [each.name for each in adopted if each.incomplete or each.unread],
+        )
+        if self._parts.space is None:
+            return view
+        versioned = {each.name for each in adopted if each.versioning is not Versioning.OFF}
+        sizes, space = measure_buckets(remote, migration.buckets, versioned)[0], self._parts.space()
+        return view._replace(
+            progress={each.name: BucketProgress(seen=each.objects, seen_bytes=each.bytes) for each in sizes},
+            accuracies={each.name: each.accuracy for each in sizes},
+            room_bytes=None if space is None else room_for_copies(space),
+        )
 
     def _adopt(self, remote: RemoteStore, name: str) -> AdoptedBucket:
         adopted = self._parts.adopter.adopt(remote, name)
@@ -470,24 +505,6 @@ class Migrations:
             self._store.note_put(recheck_note(migration.name, bucket.name), b"")
 
 
-def list_buckets(remote: RemoteStore) -> set[str]:
-    """Raises RemoteRefusal, Unavailable."""
-    try:  # AWS rejects a request without MaxBuckets from accounts that may have more than 10,000
-        response = remote.call("list_buckets", MaxBuckets=limits.LIST_KEYS_MAX)
-    except RemoteRefusal as refusal:
-        if refusal.status != 400 and not refusal.is_unsupported:
-            raise
-        response = remote.call("list_buckets")
-    names, tokens = {bucket["Name"] for bucket in response.get("Buckets", ())}, set()
-    while token := response.get("ContinuationToken"):
-        if token in tokens:
-            raise Unavailable(f"{remote.remote.url} keeps returning the same page of buckets")
-        tokens.add(token)
-        response = remote.call("list_buckets", MaxBuckets=limits.LIST_KEYS_MAX, ContinuationToken=token)
-        names |= {bucket["Name"] for bucket in response.get("Buckets", ())}
-    return names
-
-
 def _bucket_refused(remote: RemoteStore, name: str, refusal: RemoteRefusal) -> CommandRefused:
     if refusal.is_missing:
         return CommandRefused("NoSuchEntity", f"The remote has no bucket {name}: {refusal}")
@@ -497,15 +514,6 @@ def _bucket_refused(remote: RemoteStore, name: str, refusal: RemoteRefusal) -> C
         return CommandRefused("RemoteRefused", f"{text}endpoint and --region, and choose its buckets with --bucket.")
     return CommandRefused(
         "RemoteRefused", f"The bucket {name} cannot be listed with the remote's access key: {refusal}"
-    )
-
-
-def _preview(migration: Migration, adopted: Sequence[AdoptedBucket]) -> MigrationView:
-    return MigrationView(
-        migration,
-        {each.name: BucketProgress() for each in adopted},
-        {each.name: each.quota_bytes for each in adopted},
-        [each.name for each in adopted if each.incomplete or each.unread],
     )
 
 

@@ -47,6 +47,7 @@ from app.core.trusted_date import UNKNOWN_STAMP_MS
 from app.ports.metadata import Announce, Completion, MetadataStore, VersionCheck
 from app.services.bucket_migration.kept_copies import is_kept
 from app.services.bucket_migration.received_parts import READS_DIFFER, ReceivedParts, verify_parts
+from app.services.bucket_migration.room import CopyRoom, unlimited_room
 from app.services.bucket_migration.source import (
     SourceBody,
     SourceBucket,
@@ -86,12 +87,20 @@ class Writers(NamedTuple):
 
 class VersionCopier:
     """Copies and describes versions. Raises SourceFault for a version that the source does not give, Unavailable, and
-    what the stores raise. A copy is visible when it is complete, the newest of a key first."""
+    what the stores raise. A copy is visible when it is complete, the newest of a key first. `room`: limits the
+    space that copies take."""
 
-    def __init__(self, store: MetadataStore, writers: Writers, sources: ClockAndIds) -> None:
+    def __init__(
+        self, store: MetadataStore, writers: Writers, sources: ClockAndIds, room: CopyRoom | None = None
+    ) -> None:
         self._store = store
         self._writers = writers
         self._sources = sources
+        self._room = room or unlimited_room()
+
+    def using_all_space(self) -> "VersionCopier":
+        """A copier that keeps no space for clients."""
+        return VersionCopier(self._store, self._writers, self._sources)
 
     def versions_here(self, bucket: Bucket, key: bytes) -> list[Version]:
         """All versions of a key, newest first."""
@@ -185,7 +194,8 @@ class VersionCopier:
                 if part_count(version.etag) or version.size > limits.PUT_BYTES_MAX:
                     self._copy_parts(bucket, source, version, origin, check)
                 else:
-                    self._copy_whole(bucket, source, version, origin, check)
+                    with self._room.taking(version.size):
+                        self._copy_whole(bucket, source, version, origin, check)
             except S3Error as error:
                 if error.code in ("SlowDown", "ServiceUnavailable", "NoSuchBucket"):
                     raise
@@ -272,10 +282,11 @@ class VersionCopier:
         try:
             received = {part.number: part.size for part in self._parts(upload)}
             sizes, is_exact = source.part_sizes(version)
+            self._room.require(sum(size for number, size in enumerate(sizes, 1) if received.get(number) != size))
             start = 0
             for number, length in enumerate(sizes, 1):
                 if received.get(number) != length:
-                    with closing(source.open(version, start, length)) as body:
+                    with self._room.taking(length), closing(source.open(version, start, length)) as body:
                         self._writers.uploads.upload_part(
                             self._call(), target, number, UploadBody(body, NOTHING_DECLARED)
                         )

@@ -2,12 +2,13 @@
 
 ReadThroughStore is a MetadataStore around another one. What is not here yet is copied before it is read, listings have
 what either side has, and conditions of writes see the object that is still at the source. Other buckets cost one lookup
-in an empty dictionary. GET and HEAD use the files of a MinIO volume without copying them.
+in an empty dictionary. GET and HEAD use the files of a MinIO volume without copying them, and read from
+other sources what there is no room for.
 """
 
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import replace
 from functools import partial
 from hashlib import blake2b
@@ -17,7 +18,8 @@ from typing import Any, Final
 import gevent
 from gevent.lock import BoundedSemaphore
 
-from app.core.errors import Missing, RemoteUnavailable, S3Error, Unavailable
+from app.core.errors import Full, Missing, RemoteUnavailable, S3Error, Unavailable
+from app.core.limits import MIB
 from app.core.model import (
     NULL_VERSION,
     NULL_VERSION_REF,
@@ -72,12 +74,13 @@ from app.services.bucket_migration.source import (
     SourceFault,
     SourceUnreachable,
 )
-from app.services.s3.uncopied import UncopiedVersion
+from app.services.s3.uncopied import NoRoomForCopy, UncopiedVersion
 
 _DESCRIBED_MAX: Final = 1_000
 _WAIT_SECONDS_MAX: Final = 50.0  # for a copy; clients wait a minute for a response
 _DESCRIPTIONS_MAX: Final = 3  # attempts for an object that is replaced at the source meanwhile
 _NOT_MIGRATED: Final = "This bucket is being migrated, and the request needs data from the source"
+_PIECE_BYTES: Final = MIB  # of an object that is read from the source without a copy
 _SEE_STATUS: Final = "The operator should run `zapfs admin migrate status`."
 
 
@@ -111,7 +114,8 @@ class ReadThrough:
 
     def fetch(self, bucket: Bucket, moving: MovingBucket, key: bytes, wanted: VersionRef | None) -> None:
         """Copy the newest version of a key, or all down to `wanted`. Requests for the same version share one copy, and
-        others wait for their turn. A copy that takes too long for this request continues without it."""
+        others wait for their turn. A copy that takes too long for this request continues without it. Raises
+        NoRoomForCopy."""
         place = bucket.bucket_id, key
         with gevent.Timeout(_WAIT_SECONDS_MAX, RemoteUnavailable(f"{_NOT_MIGRATED}. It is being copied; try again.")):
             while (running := self._copies.get(place)) is not None and running[0] != wanted:
@@ -119,6 +123,9 @@ class ReadThrough:
             if running is None:
                 running = self._copies[place] = wanted, gevent.spawn(self._fetch, bucket, moving, key, wanted)
             error: Exception | None = running[1].get()
+        if isinstance(error, Full):
+            text = f"{_NOT_MIGRATED}, but there is not enough free space to copy it. {_SEE_STATUS}"
+            raise NoRoomForCopy(text, partial(self.uncopied, bucket, moving, key, wanted)) from error
         if error is not None:
             raise error
 
@@ -153,7 +160,7 @@ class ReadThrough:
     def uncopied(
         self, bucket: Bucket, moving: MovingBucket, key: bytes, wanted: VersionRef | None
     ) -> UncopiedVersion | None:
-        """A version of a volume that has no copy: `wanted`, or the newest of a key without any version here."""
+        """A version that has no copy: `wanted`, or the newest of a key without any version here."""
         with _errors_for_clients():
             source = self._source(moving)
             here = self._copier.versions_here(bucket, key)
@@ -281,7 +288,7 @@ def _errors_for_clients() -> Iterator[None]:
 
 def _part(source: SourceBucket, version: SourceVersion, number: int) -> Part | None:
     with _errors_for_clients():
-        sizes = source.stored_part_sizes(version)
+        sizes = source.stored_part_sizes(version) if source.is_volume else source.part_sizes(version)[0]
     if number > len(sizes):
         return None
     return Part(b"", number, b"", sizes[number - 1], "", version.modified_ms, start=sum(sizes[: number - 1]))
@@ -289,7 +296,13 @@ def _part(source: SourceBucket, version: SourceVersion, number: int) -> Part | N
 
 def _pieces(source: SourceBucket, version: SourceVersion, start: int, length: int) -> Iterator[bytes]:
     with _errors_for_clients():
-        yield from source.read_verified(version, start, length)
+        if source.is_volume:
+            yield from source.read_verified(version, start, length)
+            return
+        with closing(source.open(version, start, length)) as body:
+            buffer = memoryview(bytearray(min(length, _PIECE_BYTES)))
+            while size := body.receive(buffer):
+                yield bytes(buffer[:size])
 
 
 def _within(

@@ -1,6 +1,7 @@
 """Lists the buckets of a remote with their sizes, in bounded time, so that a user can choose what to migrate."""
 
 import json
+from collections.abc import Collection, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass
 from typing import Final
@@ -9,10 +10,9 @@ import gevent
 from gevent.pool import Pool
 
 from app.core.errors import CommandRefused, Missing, Unavailable
-from app.core.limits import MIB
+from app.core.limits import LIST_KEYS_MAX, MIB
 from app.core.s3.migration import SourceMarker
 from app.ports.remotes import RemoteRefusal, Remotes, RemoteStore
-from app.services.bucket_migration.admin import list_buckets
 from app.services.bucket_migration.source import SourceBucket
 
 _SECONDS_MAX: Final = 5  # for all listings together
@@ -23,7 +23,7 @@ _USAGE_BYTES_MAX: Final = 16 * MIB
 
 @dataclass(slots=True)
 class SurveyedBucket:
-    """The current objects of a bucket. `accuracy`: exact, estimate (MinIO's last scan), minimum or unknown."""
+    """The objects or versions of a bucket. `accuracy`: exact, estimate (MinIO's last scan), minimum or unknown."""
 
     name: str
     objects: int = 0
@@ -32,30 +32,58 @@ class SurveyedBucket:
 
 
 def survey(remotes: Remotes, name: str) -> tuple[list[SurveyedBucket], bool]:
-    """The buckets by name, and whether the remote serves MinIO's admin API to its key. Raises CommandRefused."""
+    """As `measure_buckets`, for the current objects of all buckets. Raises CommandRefused."""
     try:
         remote = remotes.get(name)
-        buckets = [SurveyedBucket(each) for each in sorted(list_buckets(remote))]
+        names = sorted(list_buckets(remote))
     except Missing as error:
         raise CommandRefused("NoSuchEntity", str(error)) from error
     except (RemoteRefusal, Unavailable) as error:
         raise CommandRefused("RemoteRefused", f"The buckets of {name} cannot be listed: {error}") from error
+    return measure_buckets(remote, names, ())
+
+
+def list_buckets(remote: RemoteStore) -> set[str]:
+    """Raises RemoteRefusal, Unavailable."""
+    try:  # AWS rejects a request without MaxBuckets from accounts that may have more than 10,000
+        response = remote.call("list_buckets", MaxBuckets=LIST_KEYS_MAX)
+    except RemoteRefusal as refusal:
+        if refusal.status != 400 and not refusal.is_unsupported:
+            raise
+        response = remote.call("list_buckets")
+    names, tokens = {bucket["Name"] for bucket in response.get("Buckets", ())}, set()
+    while token := response.get("ContinuationToken"):
+        if token in tokens:
+            raise Unavailable(f"{remote.remote.url} keeps returning the same page of buckets")
+        tokens.add(token)
+        response = remote.call("list_buckets", MaxBuckets=LIST_KEYS_MAX, ContinuationToken=token)
+        names |= {bucket["Name"] for bucket in response.get("Buckets", ())}
+    return names
+
+
+def measure_buckets(
+    remote: RemoteStore, names: Sequence[str], versioned: Collection[str]
+) -> tuple[list[SurveyedBucket], bool]:
+    """The buckets, and whether the remote serves MinIO's admin API to its key. `versioned`: the buckets of which all
+    versions are counted."""
+    buckets = [SurveyedBucket(name) for name in names]
     pool = Pool(min(_BUCKETS_AT_ONCE, remote.remote.requests))
     with gevent.Timeout(_SECONDS_MAX, False):
         for bucket in buckets:
-            pool.spawn(_count, remote, bucket)
+            pool.spawn(_count, SourceBucket(remote, bucket.name, versioned=bucket.name in versioned), bucket)
         pool.join()
     pool.kill()
     usage = _minio_usage(remote)
     for bucket in buckets:
         objects, size = (usage or {}).get(bucket.name, (0, 0))
-        if bucket.accuracy != "exact" and objects > bucket.objects:
-            bucket.objects, bucket.bytes, bucket.accuracy = objects, size, "estimate"
+        if bucket.accuracy != "exact" and (objects > bucket.objects or size > bucket.bytes):
+            bucket.objects, bucket.bytes = max(objects, bucket.objects), max(size, bucket.bytes)
+            bucket.accuracy = "estimate"
     return buckets, usage is not None
 
 
-def _count(remote: RemoteStore, bucket: SurveyedBucket) -> None:
-    source, marker = SourceBucket(remote, bucket.name, versioned=False), SourceMarker()
+def _count(source: SourceBucket, bucket: SurveyedBucket) -> None:
+    marker = SourceMarker()
     with suppress(RemoteRefusal, Unavailable):  # `accuracy` shows it, and a dry run reports the cause
         for _ in range(_PAGES_MAX):
             page = source.page(marker)

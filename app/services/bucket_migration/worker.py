@@ -11,7 +11,7 @@ from gevent.pool import Pool
 
 from app.core import limits
 from app.core.callbacks import do_nothing
-from app.core.errors import Conflict, Missing, StoreError, describe_error
+from app.core.errors import Conflict, Full, Missing, StoreError, describe_error
 from app.core.model import NULL_VERSION_REF, Bucket, Version, Versioning
 from app.core.s3.migration import (
     MIGRATION_NOTES,
@@ -253,8 +253,11 @@ class MigrationJob:
     ) -> str:
         """Run a pass. Returns why the bucket does not match its source, "" if it does. Listings do not show changed
         tags and locks, so the last pass, and one after a comparison that found differences, requests every version."""
-        salvage = migration.state == "finishing" and migration.forced and place.source.is_volume
-        BucketPass(self._store, self._copier, place, progress, requests, save).run(salvage=salvage)
+        is_forced = migration.state == "finishing" and migration.forced
+        copier = self._copier.using_all_space() if is_forced else self._copier
+        BucketPass(self._store, copier, place, progress, requests, save).run(
+            salvage=is_forced and place.source.is_volume
+        )
         found, recheck = BucketComparison(place.bucket.name), recheck_note(migration.name, place.bucket.name)
         is_last = migration.state == "finishing" and (migration.forced or not progress.open)
         if is_last or self._copier.has_note(recheck):
@@ -361,6 +364,12 @@ def _problem(migration: Migration, error: Exception) -> str:
         command = f"zapfs admin migrate cancel {migration.name}{' --force' * (migration.remote == VOLUME_REMOTE)}"
         advice = f"; if it is permanently gone, `{command}` keeps only the objects that were copied"
         return f"{obstacle.value}: {error}{advice}"
+    if isinstance(error, Full):
+        return (
+            f"{Obstacle.LOCAL_STORAGE.value}: the copy waits for free space ({error}); add disks or free other space, "
+            "but do not delete this bucket's objects at the source before the migration is finished: ZapFS would "
+            "delete its copies too"
+        )
     obstacle = Obstacle.LOCAL_STORAGE if isinstance(error, StoreError) else Obstacle.INTERNAL_ERROR
     return f"{obstacle.value}: {describe_error(error)}"
 

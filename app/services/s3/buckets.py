@@ -68,7 +68,7 @@ from app.services.context import ClockAndIds, RequestContext
 from app.services.deferred.principals import PRINCIPAL_SUFFIX, principal_record, put_named_record
 from app.services.lookups import all_buckets, configured_buckets
 from app.services.s3.bucket_origin import any_migrated
-from app.services.s3.uncopied import UncopiedVersions
+from app.services.s3.uncopied import NoRoomForCopy, UncopiedVersions
 
 _REVEAL_BUCKET: Final = {"s3:ListBucket": listing_keys("", "/"), "s3:GetBucketLocation": NO_KEYS}
 
@@ -740,6 +740,10 @@ def _find(source: VersionReader, bucket: Bucket, key: bytes, place: VersionRef |
         return uncopied.version
     try:
         return source.current(bucket.bucket_id, key) if place is None else source.version(bucket.bucket_id, key, place)
+    except NoRoomForCopy as error:
+        if not (uncopied := error.find()):
+            raise
+        return uncopied.version
     except Missing:
         return None
 

@@ -69,7 +69,7 @@ from app.services.events import (
 from app.services.limits import NO_QUOTAS, NoQuotas, Quotas
 from app.services.s3.bulk_deletions import BULK_DELETIONS, DELETES_AT_ONCE
 from app.services.s3.commit_times import dated_at_commit
-from app.services.s3.uncopied import UncopiedVersion, UncopiedVersions
+from app.services.s3.uncopied import NoRoomForCopy, UncopiedVersion, UncopiedVersions
 from app.services.storage.byte_streams import ByteStream, read_in_blocks
 from app.services.storage.encryption import ObjectEncryption, OpenedEncryption, etag
 from app.services.storage.reader import ObjectReader
@@ -379,10 +379,13 @@ class Objects:
     def head_for_client(self, call: RequestContext, target: ObjectRef, selection: ReadSelection) -> ObjectRead:
         """As `head`, but the version's content and parts may not be in the store, so a takeover need not copy it."""
         authorization = self._authorize_read(call, target, selection)
-        if uncopied := self._find_uncopied(call, authorization, target):
-            read = self._select(uncopied.version, selection, uncopied)
-            return self._with_visible_details(call, authorization.bucket, target, read)
-        return self._head(call, authorization, target, selection, copy_source=False)
+        if not (uncopied := self._find_uncopied(authorization, target)):
+            try:
+                return self._head(call, authorization, target, selection, copy_source=False)
+            except NoRoomForCopy as error:
+                if not (uncopied := error.find()):
+                    raise
+        return self._head_uncopied(call, authorization, target, selection, uncopied)
 
     def _head(
         self,
@@ -415,16 +418,22 @@ class Objects:
             return self._guard.authorize_on(call, bucket, target, action, keys)
         return self._guard.authorize_object(call, target, action, keys)
 
-    def _find_uncopied(
-        self, call: RequestContext, authorization: Authorization, target: ObjectRef
-    ) -> UncopiedVersion | None:
-        """The version, if it is only in a MinIO volume. Raises as `head`."""
+    def _find_uncopied(self, authorization: Authorization, target: ObjectRef) -> UncopiedVersion | None:
+        """The version, if it is only in a MinIO volume."""
         bucket = authorization.bucket
         if MIGRATION_CONFIG not in bucket.configs or self._uncopied is None or authorization.snapshot is not None:
             return None
-        found = self._uncopied.uncopied(bucket, target.key, target.version)
-        if found is None:
-            return None
+        return self._uncopied.uncopied(bucket, target.key, target.version)
+
+    def _head_uncopied(
+        self,
+        call: RequestContext,
+        authorization: Authorization,
+        target: ObjectRef,
+        selection: ReadSelection,
+        found: UncopiedVersion,
+    ) -> ObjectRead:
+        """Raises as `head`."""
         if found.version.delete_marker and target.version is None:
             authorization.check_object(None)
             fields = {"Key": target.key.decode("utf-8", "replace")}
@@ -433,7 +442,8 @@ class Objects:
         if found.version.delete_marker:
             raise read_delete_marker_error(found.version)
         self._new_objects.sealing.check_customer_key(call, found.version, False)
-        return found
+        read = self._select(found.version, selection, found)
+        return self._with_visible_details(call, authorization.bucket, target, read)
 
     def get(self, call: RequestContext, target: ObjectRef, selection: ReadSelection) -> ObjectRead:
         """As `head`, with the bytes in `pieces`, which the caller closes. The first piece is read and verified on
@@ -442,10 +452,25 @@ class Objects:
         is_plain = target.version is None and not target.bucket.endswith(ALIAS_SUFFIX)
         bucket, current = (is_plain and self._store.bucket_with_current(target.bucket, target.key)) or (None, None)
         authorization = self._authorize_read(call, target, selection, bucket=bucket)
-        if uncopied := self._find_uncopied(call, authorization, target):
-            read = self._select(uncopied.version, selection, uncopied)
-            read = self._with_visible_details(call, authorization.bucket, target, read)
-            return read._replace(pieces=read_in_blocks(uncopied.read, read.start, read.length))
+        if not (uncopied := self._find_uncopied(authorization, target)):
+            try:
+                return self._get_stored(call, authorization, target, selection, current, questions)
+            except NoRoomForCopy as error:
+                if not (uncopied := error.find()):
+                    raise
+        read = self._head_uncopied(call, authorization, target, selection, uncopied)
+        return read._replace(pieces=read_in_blocks(uncopied.read, read.start, read.length))
+
+    def _get_stored(
+        self,
+        call: RequestContext,
+        authorization: Authorization,
+        target: ObjectRef,
+        selection: ReadSelection,
+        current: tuple[Version, ContentPage | None] | None,
+        questions: int,
+    ) -> ObjectRead:
+        """`current`: the version, if it has been read already. `questions`: those of garbage collection before that."""
         tried: tuple[Version, ...] = ()
         for _ in range(READ_ATTEMPTS_MAX):
             if current is None:

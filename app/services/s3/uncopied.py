@@ -1,8 +1,9 @@
-"""How GET and HEAD reach a version that a takeover has not copied yet."""
+"""How GET and HEAD reach a version that a migration has not copied yet."""
 
 from collections.abc import Callable, Iterator
 from typing import NamedTuple, Protocol, runtime_checkable
 
+from app.core.errors import RemoteUnavailable
 from app.core.model import Bucket, Part, Version, VersionRef
 
 
@@ -11,7 +12,15 @@ class UncopiedVersion(NamedTuple):
 
     version: Version
     part: Callable[[int], Part | None]  # by number
-    read: Callable[[int, int], Iterator[bytes]]  # the verified bytes [start, start + length)
+    read: Callable[[int, int], Iterator[bytes]]  # the bytes [start, start + length), verified if of a volume
+
+
+class NoRoomForCopy(RemoteUnavailable):
+    """A version cannot be copied for lack of space. `find()`: the version, None if that has changed meanwhile."""
+
+    def __init__(self, text: str, find: Callable[[], UncopiedVersion | None]) -> None:
+        super().__init__(text)
+        self.find = find
 
 
 @runtime_checkable

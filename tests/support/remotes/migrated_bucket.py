@@ -1,6 +1,7 @@
 """A bucket of tests/support/remotes/migration_source.py that is being migrated into an in-process server."""
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import gevent
@@ -21,12 +22,14 @@ from app.services.bucket_migration.admin import MigrationParts, MigrationRequest
 from app.services.bucket_migration.bucket_setup import AdoptionRules, BucketAdopter
 from app.services.bucket_migration.copier import VersionCopier, Writers
 from app.services.bucket_migration.read_through import ReadThrough, ReadThroughStore
+from app.services.bucket_migration.room import BACKGROUND_SHARE, ON_DEMAND_SHARE, CopyRoom
 from app.services.bucket_migration.scan import BucketPass, MovingPlace
 from app.services.bucket_migration.source import SourceBucket
 from app.services.bucket_migration.source_servers import RecognizedRemotes
 from app.services.bucket_migration.verify import BucketComparer, BucketComparison
 from app.services.bucket_migration.worker import MigrationJob
 from app.services.context import ObjectRef, UploadBody
+from app.services.placement.usable_space import usable_space
 from app.services.s3.buckets import BucketDefaults, Listing
 from app.services.s3.copy import ObjectCopier
 from app.services.s3.objects import DeleteRequest, ObjectDeleter, Objects, ReadSelection
@@ -45,7 +48,7 @@ def migrations_of(zapfs: InProcessServer, there: OtherStore, copier: Any = None)
     comparer = BucketComparer(zapfs.store, copier, lambda: None)
     remotes, adopter = RecognizedRemotes(there), BucketAdopter(rules)
     parts = MigrationParts(zapfs.store, zapfs.accounts.state, remotes, adopter, comparer, zapfs.sources, "node")
-    return Migrations(parts)
+    return Migrations(parts._replace(space=partial(usable_space, zapfs.chunks)))
 
 
 class Move:
@@ -65,7 +68,10 @@ class Move:
     ) -> None:
         self.zapfs, self.there = zapfs, there
         writers = Writers(zapfs.objects, zapfs.multipart, zapfs.drafts, lambda name: name == "STANDARD")
-        self.copier = VersionCopier(zapfs.store, writers, zapfs.sources)
+        space, now_s = partial(usable_space, zapfs.chunks), lambda: zapfs.now_ms / 1000
+        room = CopyRoom(space, BACKGROUND_SHARE, now_s, self._pause)
+        self.copier = VersionCopier(zapfs.store, writers, zapfs.sources, room)
+        on_demand = VersionCopier(zapfs.store, writers, zapfs.sources, CopyRoom(space, ON_DEMAND_SHARE, now_s))
         self.admin = migrations_of(zapfs, there, self.copier)
         self.logged: list[dict[str, Any]] = []
         remotes = RecognizedRemotes(there)
@@ -78,7 +84,7 @@ class Move:
             configs = {MIGRATION_CONFIG: moving.document(), SHARED_CONFIG: b"{}"}
             owner = zapfs.call().caller.canonical_id
             zapfs.store.bucket_create(Bucket(b"b" * 16, NAME, owner, zapfs.now_ms, versioning=state, configs=configs))
-        through = ReadThrough(zapfs.store, lambda: self.copier, lambda: remotes)
+        through = ReadThrough(zapfs.store, lambda: on_demand, lambda: remotes)
         self.store = ReadThroughStore(zapfs.store, through)
         guard = Authorizer(self.store, zapfs.guard.directory)  # type: ignore[arg-type]
         self.objects = Objects(self.store, zapfs.blobs, zapfs.reading, guard, zapfs.drafts, limits.INLINE_BYTES_MAX)  # type: ignore[arg-type]
@@ -87,6 +93,10 @@ class Move:
         self.deleting = ObjectDeleter(self.store, guard, zapfs.sources)  # type: ignore[arg-type]
         self.listing = Listing(self.store, guard)  # type: ignore[arg-type]
         self.progress = BucketProgress()
+
+    def _pause(self, _seconds: float) -> None:
+        self.zapfs.later(1)
+        gevent.idle()
 
     def _log(self, level: str, event: str, **fields: Any) -> None:
         assert fields.keys() <= FIELD_NAMES

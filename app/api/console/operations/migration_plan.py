@@ -18,13 +18,15 @@ _QUOTA: Final = "quota: not migrated; run"
 
 
 class DryRun(NamedTuple):
-    """The preview. `remarks`, `quotas`: by bucket. `notes`: on the whole source. `users`: None unless chosen."""
+    """The preview. `remarks`, `quotas`: by bucket. `notes`: on the whole source. `users`: None unless chosen.
+    `warning`: that the buckets do not fit."""
 
     remarks: dict[str, list[str]]
     quotas: dict[str, int]
     public: list[str]
     notes: list[str]
     users: Mapping[str, Any] | None
+    warning: str
 
 
 def show_plan(console: ConsoleContext, dry_run: DryRun | None = None) -> Any:
@@ -81,8 +83,9 @@ def plan(console: ConsoleContext) -> Any:
 
 
 def _dry_run(console: ConsoleContext, wanted: Mapping[str, Any]) -> DryRun:
-    buckets = console.admin("POST", "/v1/migrations", {**wanted, "dry_run": True})["buckets"]
-    found = DryRun({each["bucket"]: [] for each in buckets}, {}, [], [], _import_users(console, dry_run=True))
+    preview = console.admin("POST", "/v1/migrations", {**wanted, "dry_run": True})
+    buckets, users = preview["buckets"], _import_users(console, dry_run=True)
+    found = DryRun({each["bucket"]: [] for each in buckets}, {}, [], [], users, preview.get("warning", ""))
     for bucket in buckets:
         name = bucket["bucket"]
         for remark in bucket["remarks"]:
