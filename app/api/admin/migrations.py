@@ -61,7 +61,8 @@ class MovingBucketShape(Shape):
     copied in all passes. `removed`: versions deleted at the source after they were copied. `failed`: keys that could
     not be copied in the last pass; `failures` lists the first ones. `problem`: why the bucket makes no progress.
     `quota_bytes`: in a dry run, the quota at the source; otherwise 0. `accuracy`: in a dry run, that of `versions` and
-    `bytes`: exact, estimate (MinIO's last scan), minimum (the listing was cut short) or unknown; otherwise ""."""
+    `bytes`: exact, estimate (MinIO's last scan), minimum (the listing was cut short) or unknown; otherwise "".
+    `problem_is_outdated`: the problem is that of an attempt from before the last command, such as `resume`."""
 
     bucket: str
     passes: int
@@ -78,6 +79,7 @@ class MovingBucketShape(Shape):
     remarks: list[str]
     quota_bytes: int = 0
     accuracy: str = ""
+    problem_is_outdated: bool = False
 
 
 class MigrationShape(Shape):
@@ -218,6 +220,7 @@ def _shape(view: MigrationView) -> MigrationShape:
                 remarks=list(migration.remarks.get(name, ())),
                 quota_bytes=view.quotas.get(name, 0),
                 accuracy=view.accuracies.get(name, ""),
+                problem_is_outdated=bool(progress.obstacle) and progress.begun_ms != migration.since_ms,
             )
         )
     return MigrationShape(

@@ -10,7 +10,7 @@ from app.cli.admin.spec import AdminCommand, Arguments, RequestBody, SendRequest
 from app.cli.output import format_json, print_error, print_lines
 
 _POLL_SECONDS: Final = 1.0
-_PROBLEM_POLLS: Final = 5  # after a command, the status shows the previous problem until the worker's next turn
+_PROBLEM_POLLS: Final = 5  # for which a problem must last; servers up to 0.6.0 do not mark outdated ones
 
 
 class _Run:
@@ -129,7 +129,7 @@ class _Run:
         return status
 
     def _wait(self, before: Any) -> Any:
-        """Until the state changes, or each bucket has completed a pass or is stalled."""
+        """Until the state changes, or each bucket has completed a pass or has failed an attempt since the command."""
         shown, stalled_polls = 0, 0
         while (status := self._send("GET", self._path, None))["state"] == before["state"]:
             waiting = [
@@ -138,7 +138,7 @@ class _Run:
                 if not now["finished"] and (status["state"] == "finishing" or now["passes"] == then["passes"])
             ]
             copied = sum(bucket["copied"] for bucket in status["buckets"])
-            is_stalled = waiting and copied == shown and all(bucket["problem"] for bucket in waiting)
+            is_stalled = waiting and copied == shown and all(map(_has_current_problem, waiting))
             stalled_polls = stalled_polls + 1 if is_stalled else 0
             if stalled_polls == _PROBLEM_POLLS or (not waiting and status["state"] != "finishing"):
                 break
@@ -146,6 +146,10 @@ class _Run:
                 print_error(f"{(shown := copied)} versions copied")
             time.sleep(_POLL_SECONDS)
         return status
+
+
+def _has_current_problem(bucket: Any) -> bool:
+    return bool(bucket["problem"]) and not bucket.get("problem_is_outdated")
 
 
 RUN_MIGRATION: Final = AdminCommand(

@@ -373,7 +373,7 @@ class BucketProgress:
     source listed in this pass so far, `last_seen`, `last_seen_bytes`: in the last one. `removed`: versions that were
     deleted there, and here after them. `failures`: (key, version, reason) of this pass, the first of `failed`; `open`:
     how many the last pass left. `problem`: why the bucket makes no progress. `begun_ms`: `since_ms` of the migration
-    when the pass under way began. `next_ms`: when the next one begins. `closed`: it has moved in."""
+    when the last attempt began. `next_ms`: when the next pass begins. `closed`: it has moved in."""
 
     marker: SourceMarker = SourceMarker()  # noqa: RUF009 -- a value
     passes: int = 0

@@ -174,6 +174,8 @@ class BucketPass:
                 self._note_uncopied(outcome)
         if self._down is not None:
             raise self._down
+        if any(isinstance(job.value, Copied) and job.value.versions for job in jobs):
+            progress.problem = ""  # of an earlier attempt; the rest of this one may take days
         if page.groups:
             last = next(reversed(page.groups))
             if not page.is_last:

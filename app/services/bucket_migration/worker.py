@@ -153,10 +153,8 @@ class MigrationJob:
         try:
             progress = read_progress(self._store, migration.name, name)
             if not progress.closed and (self._sources.now_ms() >= progress.next_ms or migration.state in _ENDS):
-                if migration.state == "finishing" and progress.begun_ms != migration.since_ms:
-                    progress.marker = SourceMarker()
-                if progress.marker == SourceMarker():
-                    progress.begun_ms = migration.since_ms
+                if progress.begun_ms != migration.since_ms:
+                    _follow_command(migration, progress)
                 self._try_pass(migration, pass_key, progress, requests)
             self._next_ms[pass_key] = _NEVER if progress.closed else progress.next_ms
             if progress.closed:
@@ -355,6 +353,15 @@ class MigrationJob:
 
 def _pass_keys(migration: Migration) -> list[_PassKey]:
     return [(migration.name, bucket, migration.since_ms) for bucket in migration.buckets]
+
+
+def _follow_command(migration: Migration, progress: BucketProgress) -> None:
+    """Before the first attempt after an operator's command. A problem is from now on one of such an attempt."""
+    progress.begun_ms = migration.since_ms
+    if migration.state == "finishing":
+        progress.marker = SourceMarker()
+    if not progress.problem.startswith(FORCED):
+        progress.problem = ""
 
 
 def _problem(migration: Migration, error: Exception) -> str:
