@@ -253,7 +253,7 @@ class VersionCopier:
     def _put(
         self, bucket: Bucket, body: SourceBody, origin: VersionOrigin, check: VersionCheck | None, md5: bytes = b""
     ) -> None:
-        """`md5`: what the data must match in place of its ETag."""
+        """Store the body. `md5`: what the data must match in place of its ETag."""
         source, version = body.source, body.version
         found = source.describe(version, body.answer, locks=bucket.object_lock)
         declared = _declared(version, found)

@@ -470,7 +470,8 @@ class Objects:
         current: tuple[Version, ContentPage | None] | None,
         questions: int,
     ) -> ObjectRead:
-        """`current`: the version, if it has been read already. `questions`: those of garbage collection before that."""
+        """Read from this store. `current`: the version, if it is known already. `questions`: those of garbage
+        collection before that."""
         tried: tuple[Version, ...] = ()
         for _ in range(READ_ATTEMPTS_MAX):
             if current is None:
