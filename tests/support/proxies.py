@@ -76,15 +76,34 @@ def running(name: str, server: Server, root: Path, page: Path = PAGE) -> Iterato
         text = text.replace(f"{gateway}:8082", f"127.0.0.1:{server.s3_port}")
     configure = {"nginx": _nginx, "haproxy": _haproxy, "caddy": _caddy, "traefik": _traefik}[name]
     command = configure(text, root, port, server, certificate, key)
+    with _started(command, root, port) as process:
+        if name == "traefik":  # it listens before it has read its routes and certificates
+            wait_until(lambda: _is_routed(port, authority), describe=(root / "output").read_text)
+        yield Proxy(port, authority, process)
+
+
+@contextlib.contextmanager
+def plain_nginx(upstream: str, root: Path) -> Iterator[str]:
+    """The URL of an nginx in front of another S3 server, with only the settings that S3 needs."""
+    port = free_port()
+    root.mkdir()
+    text = (
+        f"server {{ listen 127.0.0.1:{port}; client_max_body_size 0; proxy_buffering off; "
+        f"location / {{ proxy_set_header Host $http_host; proxy_pass {upstream}; }} }}"
+    )
+    with _started(_nginx_command(text, root), root, port):
+        yield f"http://127.0.0.1:{port}"
+
+
+@contextlib.contextmanager
+def _started(command: list[str], root: Path, port: int) -> Iterator["subprocess.Popen[bytes]"]:
     command[0] = shutil.which(command[0], path=PATH) or command[0]
     environment = clean_environment(HOME=str(root), XDG_DATA_HOME=str(root), XDG_CONFIG_HOME=str(root))
     with (root / "output").open("wb") as output:
         process = subprocess.Popen(command, stdout=output, stderr=output, env=environment)
     try:
         _wait(port, process, root / "output")
-        if name == "traefik":  # it listens before it has read its routes and certificates
-            wait_until(lambda: _is_routed(port, authority), describe=(root / "output").read_text)
-        yield Proxy(port, authority, process)
+        yield process
     finally:
         process.terminate()
         process.wait(20)
@@ -104,6 +123,10 @@ def _nginx(text: str, root: Path, port: int, _: Server, certificate: Path, key: 
         ("/etc/nginx/tls/s3.crt", str(certificate)),
         ("/etc/nginx/tls/s3.key", str(key)),
     )
+    return _nginx_command(text, root)
+
+
+def _nginx_command(text: str, root: Path) -> list[str]:
     (root / "zapfs.conf").write_text(text)
     (root / "nginx.conf").write_text(NGINX.format(root=root, user="user root;" if os.geteuid() == 0 else ""))
     return ["nginx", "-p", str(root), "-e", str(root / "log"), "-c", str(root / "nginx.conf")]

@@ -27,13 +27,16 @@ def mc_program() -> Path:
 
 
 class MinioServer:
-    """One drive in `directory`. Use it as a context manager; `stop` and `start` keep the data and the port."""
+    """One drive in `directory`. Use it as a context manager; `stop` and `start` keep the data and the port.
+
+    `arguments`: of `minio server`; change them before the start for other drives or flags."""
 
     def __init__(self, directory: Path, release: str = RELEASES[-1], **settings: str) -> None:
         self._release = release
         self._settings = settings
         directory.mkdir(parents=True, exist_ok=True)
         self.directory = directory
+        self.arguments = ["drive"]
         self.port = free_port()
         self.endpoint = f"http://127.0.0.1:{self.port}"
         self._process: subprocess.Popen[bytes] | None = None
@@ -58,7 +61,7 @@ class MinioServer:
             MINIO_CI_CD="on",  # accepts a drive on the root file system
         )
         environment = {name: value for name, value in (environment | self._settings).items() if value}
-        command = [program, "server", "--quiet", "--address", f"127.0.0.1:{self.port}", "drive"]
+        command = [program, "server", "--quiet", "--address", f"127.0.0.1:{self.port}", *self.arguments]
         with (self.directory / "log").open("ab") as log:
             self._process = subprocess.Popen(command, cwd=self.directory, env=environment, stdout=log, stderr=log)
         if not eventually(self._is_ready):

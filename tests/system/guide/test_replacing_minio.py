@@ -10,20 +10,17 @@ from functools import partial
 import pytest
 
 from tests.support.guide.chapters import Chapter
+from tests.support.guide.minio_chapter import GALLERY, MIGRATION, SAME_DISKS, TAKEOVER
 from tests.support.guide.terminal import Terminal
 from tests.support.minio.minio_server import ALIAS, ROOT_KEYS, MinioServer
 from tests.support.minio.minio_volume import NO_KMS
 from tests.support.minio.takeover import server_on
 from tests.support.server import Server
 from tests.support.waiting import wait_until
-from tests.support.wire.signer import Credentials
 
 pytestmark = pytest.mark.timeout(600)
 
-GALLERY = Credentials("gallery", "gallery-secret-key")
 OBJECTS = {"cat.jpg": b"c" * 204_800, "dog.jpg": b"d" * 307_200}
-TAKEOVER = ("check", "takeover-status", "free")
-MIGRATION = ("preview", "copy", "switch", "finish", "back")
 
 
 @pytest.fixture
@@ -75,7 +72,7 @@ def test_volume_is_taken_over_rolled_back_and_freed(minio, tmp_path):
         chapter.run("free", container)
         assert not (volume / "photos").exists()
         assert photos(server) == OBJECTS | {"new.txt": b"new"}
-    chapter.assert_all_ran(except_for=MIGRATION)
+    chapter.assert_all_ran(except_for=MIGRATION + SAME_DISKS)
 
 
 def test_buckets_and_keys_are_migrated_and_new_objects_copied_back(minio, tmp_path):
@@ -102,4 +99,4 @@ def test_buckets_and_keys_are_migrated_and_new_objects_copied_back(minio, tmp_pa
             workstation(f"rclone config create {name} s3 provider=Other endpoint={endpoint} env_auth=true")
         chapter.run("back", workstation)
         assert photos(minio) == photos(server) == OBJECTS | written | {"late.txt": b"late"}
-    chapter.assert_all_ran(except_for=TAKEOVER)
+    chapter.assert_all_ran(except_for=TAKEOVER + SAME_DISKS)

@@ -1,13 +1,16 @@
 """`zapfs admin migrate run` with a real MinIO as the source."""
 
 import json
+import os
 
 import pytest
+from botocore.config import Config
 
 from app.cli.admin.client import AdminClient, AdminCredentials, RequestRefused
+from app.core.limits import MIB
 from tests.support.minio import minio_volume
 from tests.support.minio.minio_server import ROOT_KEYS, MinioServer
-from tests.support.remotes.migrating import Operator
+from tests.support.remotes.migrating import Operator, upload_parts
 from tests.support.server import Server
 
 
@@ -47,3 +50,26 @@ def test_one_command_migrates_users_quotas_and_objects_into_existing_empty_bucke
         client = AdminClient(server.console, AdminCredentials(tenant.access_key, tenant.secret_key), "us-east-1")
         with pytest.raises(RequestRefused, match="AccessDenied"):
             client.request("POST", "/v1/iam/import-remote", {"remote": "move"})
+
+
+def test_objects_whose_etags_are_random_are_migrated_and_counted(tmp_path):
+    minio = MinioServer(tmp_path / "minio")
+    minio.arguments.insert(0, "--no-compat")
+    with minio, Server(tmp_path / "data", 1, True) as server:
+        old = minio.client(config=Config(request_checksum_calculation="when_required"))
+        old.create_bucket(Bucket="random")
+        data = {"small": b"12345", "large": os.urandom(MIB), "summed": b"summed"}
+        for key, body in data.items():
+            summed = {"ChecksumAlgorithm": "SHA256"} if key == "summed" else {}
+            old.put_object(Bucket="random", Key=key, Body=body, **summed)
+        data["parts"] = upload_parts(old, "random", "parts", {1: os.urandom(5 * MIB), 2: b"end"})
+        operator = Operator(server)
+        operator.add_remote("old", minio.endpoint, ROOT_KEYS)
+        operator.start("random", paused=True)
+        assert operator.read("random", "small") == data["small"]
+
+        done = operator.cli("migrate", "run", "random", "--from", "old", "--finish")
+        assert (done.returncode, "read twice        4 versions" in done.stdout) == (0, True), done
+        for key, body in data.items():
+            theirs, ours = (each.head_object(Bucket="random", Key=key)["ETag"] for each in (old, operator.s3))
+            assert (ours, operator.read("random", key)) == (theirs, body)
