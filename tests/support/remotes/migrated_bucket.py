@@ -41,12 +41,17 @@ NAME = "photos"
 TARGET = "arn:minio:sqs::hook:webhook"
 
 
+def _remotes_of(there: Any) -> Any:
+    """As in a server, a volume is used directly."""
+    return RecognizedRemotes(there) if isinstance(there, OtherStore) else there
+
+
 def migrations_of(zapfs: InProcessServer, there: OtherStore, copier: Any = None) -> Migrations:
     """The operator's commands."""
     defaults = BucketDefaults(OBJECT_WRITER, False, False)
     rules = AdoptionRules(defaults, PrincipalTranslator(zapfs.accounts), lambda name: name == "COLD", [TARGET])
     comparer = BucketComparer(zapfs.store, copier, lambda: None)
-    remotes, adopter = RecognizedRemotes(there), BucketAdopter(rules)
+    remotes, adopter = _remotes_of(there), BucketAdopter(rules)
     parts = MigrationParts(zapfs.store, zapfs.accounts.state, remotes, adopter, comparer, zapfs.sources, "node")
     return Migrations(parts._replace(space=partial(usable_space, zapfs.chunks)))
 
@@ -74,7 +79,7 @@ class Move:
         on_demand = VersionCopier(zapfs.store, writers, zapfs.sources, CopyRoom(space, ON_DEMAND_SHARE, now_s))
         self.admin = migrations_of(zapfs, there, self.copier)
         self.logged: list[dict[str, Any]] = []
-        remotes = RecognizedRemotes(there)
+        remotes = _remotes_of(there)
         self.job = MigrationJob(zapfs.store, self.copier, remotes, zapfs.sources, "node", self._log)
         if started:
             self.admin.start(MigrationRequest("m", remote, "owner", force=forced), dry_run=False)
