@@ -20,7 +20,6 @@ from app.sites.fitness import Fitness
 from app.sites.identities import FollowedIdentities
 from app.sites.link import LinkFailed, LinkRefused, SiteLink, checked_address, refusing
 from app.sites.local_site import COMMAND_MARKING_SECONDS, MASTER_TOKEN, PROBE_NOTE, LocalSite
-from app.sites.locked_versions import LockedVersions
 from app.sites.messages import ATTACH_PURPOSE, Hello
 from app.sites.promotion import SitePromotion
 from app.sites.rivals import rival_of
@@ -30,11 +29,10 @@ from app.sites.upkeep import Upkeep
 class SiteAdmin:
     """Methods raise CommandRefused and StoreError."""
 
-    def __init__(self, local: LocalSite, upkeep: Upkeep, fitness: Fitness, locked: LockedVersions) -> None:
+    def __init__(self, local: LocalSite, upkeep: Upkeep, fitness: Fitness) -> None:
         self._local = local
         self._upkeep = upkeep
         self._identities = FollowedIdentities(local)
-        self._locked = locked
         self._promotion = SitePromotion(local, fitness)
 
     def status(self, *, is_detailed: bool = False) -> SiteStatus:
@@ -76,8 +74,6 @@ class SiteAdmin:
         if request.dry_run:
             return preview
         require_consent(preview.harm)
-        for bucket, version, key_name in divergence.endangered:
-            self._locked.keep_under_key(bucket, version, key_name)
         key = os.urandom(32)
         term = local.new_name()
         refusing(lambda: link.call("attach", key, term))
@@ -144,15 +140,15 @@ class SiteAdmin:
         return found.complete_ms if is_unaware else 0
 
     def set_address(self, url: str, authorities: str | None) -> None:
-        """Change how this site reaches the other. What is not given stays as it is."""
+        """Change how this follower reaches the primary. What is not given stays as it is.
+
+        Whoever responds there gets the key of the link. A primary's root user must not be able to obtain it."""
         local = self._local
         local.read_barrier()
         site = local.site
-        if not site.role:
-            text = "This installation has no second site. To follow one, give its URL and its --recovery-file."
+        if site.role != FOLLOWER:
+            text = "This site is not a follower. To make it one, give the other site's URL and its --recovery-file."
             raise CommandRefused("InvalidState", text)
-        if not (url or site.peer.url):
-            raise CommandRefused("InvalidInput", "This site does not know the other's address yet. Give its URL too.")
         address = checked_address(url or site.peer.url, site.peer.authorities if authorities is None else authorities)
         try:
             found = local.link(site, address=address).hello()
@@ -161,7 +157,7 @@ class SiteAdmin:
             raise CommandRefused("InvalidState", text) from None
         except LinkFailed as error:
             raise CommandRefused("InvalidInput", f"Nothing was changed: {error}.") from None
-        if (found.role, found.term) == (site.role, site.term) and site.peer_role != FORMER:  # it would refuse itself
+        if (found.role, found.term) == (site.role, site.term):
             raise CommandRefused("InvalidInput", f"{address.url} is this site. Give the address of the other one.")
         local.change(site, peer=address)
 

@@ -29,15 +29,13 @@ from app.sites.primary_reads import CHANGES_PAGE
 _SECONDS_MAX: Final = 20.0  # well below the time for which the command waits
 _BUCKETS_PAGE: Final = 100  # each may have several documents of 20 KiB
 _ONLY_HERE: Final = "versions that only this site has; a snapshot keeps the current ones for two days"
-_LOCKED: Final = (
-    "COMPLIANCE versions that only this site has; a bucket named locked-... keeps them while they are locked"
-)
+_LOCKED: Final = "COMPLIANCE versions that only this site has; a bucket for the root user keeps them while locked"
 _SUPERSEDED: Final = "older versions that the other site has deleted or replaced since its promotion"
 _DELETIONS: Final = "deletions that the other site has not copied, so that the objects and buckets return"
 _TAGS: Final = "changes of tags and locks that the other site has not copied"
 _ACLS: Final = "changes of the ACLs of objects that the other site has not copied"
 _LOCKS: Final = "legal holds and retentions that the other site lacks"
-_BUCKETS: Final = "buckets that only this site has; they are kept for two days as deleted-..."
+_BUCKETS: Final = "buckets that only this site has; they are kept for at least two days as deleted-ID-NAME"
 _DELETED_BUCKETS: Final = "buckets that the other site has deleted since its promotion"
 _SETTINGS: Final = "buckets whose settings are different at the other site"
 _UNCHECKED: Final = "deletions, locks, tags and bucket settings, which a site with release 0.6.0 cannot compare"
@@ -45,10 +43,7 @@ VersionPlace = tuple[BucketId, bytes, int]
 
 
 class Divergence:
-    """One preview. `copied_ms`: the other site got every write before this time; 0 if that is unknown.
-
-    `endangered`: after `harms`, the COMPLIANCE versions whose key material would be lost, each with another KMS key.
-    """
+    """One preview. `copied_ms`: the other site got every write before this time; 0 if that is unknown."""
 
     def __init__(self, local: LocalSite, link: SiteLink, found: Hello, copied_ms: int) -> None:
         self._local = local
@@ -60,13 +55,11 @@ class Divergence:
         self._buckets: dict[BucketId, Bucket] = {}
         self._queued: set[VersionPlace] = set()
         self._queued_buckets: set[BucketId] = set()
-        self.endangered: list[tuple[Bucket, Version, str]] = []
 
     def harms(self) -> Iterator[Harm]:
         """Raises StoreError."""
         local = self._local
-        self._identities = IdentityDivergence(local, self._link)
-        yield from self._identities.harms()
+        yield from IdentityDivergence(local, self._link).harms()
         self._buckets = {
             each.bucket_id: each for each in all_buckets(local.store) if RETIRED_CONFIG not in each.configs
         }
@@ -142,8 +135,6 @@ class Divergence:
     def _lacking(self, version: Version) -> Harm:
         examples = (self._example(version),)
         if is_compliance_locked(version, self._local.commands.date()):
-            if (key_name := self._identities.surviving_key(version.attributes.encryption)) is not None:
-                self.endangered.append((self._buckets[version.bucket_id], version, key_name))
             return Harm(DELETED, _LOCKED, 1, examples)
         was_copied = _place(version) not in self._queued and version.modified_ms < self._copied_ms
         return Harm(DELETED, _SUPERSEDED if was_copied else _ONLY_HERE, 1, examples, allowed=was_copied)

@@ -25,7 +25,7 @@ _LOST: Final = "versions that are unreadable at the follower"
 _KEY_SERVICES: Final = "key services that the follower cannot use"
 _FAULTS: Final = "faults of the follower"
 _FEATURES: Final = "settings of the primary that the follower lacks"
-_KEYS_MAX: Final = 100  # in key services, that one check asks for
+_KEYS_MAX: Final = 100  # of each key service, that one check asks for
 
 
 def class_features(storage_classes: Iterable[str]) -> set[str]:
@@ -68,17 +68,15 @@ class Fitness:
 
     def _key_service_harms(self) -> Iterator[Harm]:
         """Each key of a service is asked for its newest material."""
-        newest: dict[tuple[str, str], HeldMaterial] = {}
+        newest: dict[str, dict[str, HeldMaterial]] = {}
         for held in held_materials(self._local.state):
-            newest.setdefault((held.service, held.key), held)
-        failed: set[str] = set()
-        for held in list(newest.values())[:_KEYS_MAX]:
+            newest.setdefault(held.service, {}).setdefault(held.key, held)
+        for service, materials in newest.items():
             try:
-                if held.service not in failed:
+                for held in list(materials.values())[:_KEYS_MAX]:
                     self._key_services.open(held, writing=True)
             except (KeyRefused, Unavailable) as error:
-                failed.add(held.service)
-                yield Harm(UNREADABLE, _KEY_SERVICES, 1, (inert(f"{held.service} ({error})"),))
+                yield Harm(UNREADABLE, _KEY_SERVICES, 1, (inert(f"{service} ({error})"),))
 
 
 def _is_fault(condition: Condition) -> bool:

@@ -27,7 +27,7 @@ from app.sites.link import LinkRefused
 from app.sites.local_site import LocalSite
 from app.sites.messages import ChangesPage, PassCursor
 from app.sites.primary_objects import MeteredLink
-from app.sites.proven_time import ProvenTime
+from app.sites.proven_time import TRACKED_MAX, ProvenTime
 from app.sites.repairs import LossRepairs
 
 AUDIT_MS: Final = 7 * 86_400_000  # between two comparisons of all buckets
@@ -68,7 +68,7 @@ class Follower:
         self.progress = local.progress(site)
         self.drained_s = float("-inf")
         self.link = local.link(site, lambda: self.progress.turn)
-        self.identities = IdentityCopier(local, public_keys)
+        self.identities = IdentityCopier(local, public_keys, partial(deps.locked.rewrap, site.mark))
         self._local = local
         self._store = local.store
         self._metered = MeteredLink(self.link, lambda: local.site.bytes_per_s)
@@ -121,7 +121,7 @@ class Follower:
             self._save()
 
     def _update(self, **fields: Any) -> None:
-        self.progress = self.progress._replace(**fields)
+        self.progress = self.progress._replace(was_complete=not self.progress.is_first_copy, **fields)
 
     def _save(self) -> None:
         with self._saving:
@@ -201,7 +201,8 @@ class Follower:
                 else:
                     current.oldest_left_ms = min(current.oldest_left_ms, change.made_ms)
                     current.left.add(place if b"" in done else (bucket_id, b""))
-                    current.left_ids.append(change.change_id)
+                    if len(current.left_ids) <= TRACKED_MAX:
+                        current.left_ids.append(change.change_id)
             current.wasted_bytes += sum(
                 _CHANGE_BYTES + sum(len(first.inline or b"") for _, first in state.versions if first)
                 for state in states[bucket_id]
@@ -225,7 +226,7 @@ class Follower:
             created_ms = min(bucket.created_ms, self._time.new_changes_ms)
             request_comparison(self._store, created_ms if before is None else UNKNOWN_MS, bucket_id)
         arrived = partial(self._note_transferred, changes)
-        return {b"", *self.copier.copy(bucket, states, arrived, is_first_copy=not self.progress.complete_ms)}
+        return {b"", *self.copier.copy(bucket, states, arrived, is_first_copy=self.progress.is_first_copy)}
 
     def _note_transferred(self, changes: Sequence[QueuedChange], key: bytes) -> None:
         """They are confirmed when they are read again, even if the key has newer changes by then."""

@@ -114,9 +114,12 @@ def fetch_identities(
 
 
 class IdentityCopier:
-    """Puts the primary's identities in force at a follower. `omitted`: access keys whose secret is public."""
+    """Puts the primary's identities in force at a follower. `omitted`: access keys whose secret is public.
 
-    def __init__(self, local: LocalSite, omitted: Collection[str]) -> None:
+    `prepare(contents)`: is called before the first import, which discards KMS material that the primary lacks."""
+
+    def __init__(self, local: LocalSite, omitted: Collection[str], prepare: Callable[[ClusterState], object]) -> None:
+        self._prepare = prepare
         self._local = local
         self._omitted = omitted
         self._turn = Semaphore()
@@ -133,6 +136,8 @@ class IdentityCopier:
             digest, contents = fetch_identities(link, local.sealer, known, self._omitted)
             if contents is None:
                 return
+            if not local.site.identities:
+                self._prepare(contents)
             try:
                 is_shared = self._give_up_shared_keys(site, contents)
                 if is_shared or digest != local.site.identities:

@@ -2,17 +2,14 @@
 
 from collections.abc import Iterator
 from dataclasses import replace
-from itertools import takewhile
 from typing import Final
 
-from app.core.cluster import AccessKey, ClusterState, KmsKey, User
+from app.core.cluster import AccessKey, ClusterState, User
 from app.core.cluster.site import FOLLOWER
-from app.core.cluster.state import DEFAULT_KMS_ALIAS, ENTITY_FIELDS, PENDING_DESTRUCTION, SSE_S3_KEY
-from app.core.encryption import wrapping_version
+from app.core.cluster.state import ENTITY_FIELDS
 from app.core.harm import DELETED, OUTDATED, UNREADABLE, UNRESTRICTED, Harm
-from app.core.key_services import held_material
-from app.core.model import Encryption
 from app.sites.identities import FollowedIdentities, access_keys, fetch_identities, secret_of
+from app.sites.key_material import diverged_keys
 from app.sites.link import SiteLink
 from app.sites.local_site import LocalSite
 
@@ -33,7 +30,6 @@ class IdentityDivergence:
         self._ours = local.state
         self._digest, theirs = fetch_identities(link, local.sealer)
         self._theirs = theirs or ClusterState()
-        self._shared = {key_id: self._count_shared(key) for key_id, key in self._ours.kms_keys.items()}
 
     def harms(self) -> Iterator[Harm]:
         """If this site has changed nothing that the other lacks, the differences are the other's, and are allowed."""
@@ -57,43 +53,12 @@ class IdentityDivergence:
         )
         for name in sorted(differing):
             yield Harm(OUTDATED, _ENTITIES, 1, (name,), allowed=is_unchanged)
-        yield from self._material_harms()
-
-    def surviving_key(self, encryption: Encryption | None) -> str | None:
-        """For a version whose key material this site would lose: a KMS key whose first material both sites have."""
-        if encryption is None or encryption.key_md5:
-            return None
-        key = self._ours.kms_key(encryption.key_id or SSE_S3_KEY)
-        if key is None or wrapping_version(encryption.wrapped) < self._shared[key.key_id]:
-            return None
-        return (
-            key.arn if self._shared[key.key_id] else self._ours.kms_keys[self._ours.kms_aliases[DEFAULT_KMS_ALIAS]].arn
-        )
+        for key_id, shared in diverged_keys(self._ours, self._theirs, self._local.sealer).items():
+            yield Harm(UNREADABLE, _MATERIAL if shared else _KMS_KEYS, 1, (key_id,))
 
     def _works_as(self, ours: AccessKey | None, theirs: AccessKey) -> bool:
         sealer = self._local.sealer
         return ours is not None and ours.active and secret_of(ours, sealer) == secret_of(theirs, sealer)
-
-    def _material_harms(self) -> Iterator[Harm]:
-        for key_id, key in sorted(self._ours.kms_keys.items()):
-            other = self._theirs.kms_keys.get(key_id)
-            if other is None and key.versions and key.state != PENDING_DESTRUCTION:
-                yield Harm(UNREADABLE, _KMS_KEYS, 1, (key_id,))
-            elif other is not None and other.versions and self._shared[key_id] < len(key.versions):
-                yield Harm(UNREADABLE, _MATERIAL, 1, (key_id,))
-
-    def _count_shared(self, key: KmsKey) -> int:
-        """How many of its first materials the other site has."""
-        other = self._theirs.kms_keys.get(key.key_id)
-        pairs = zip(self._materials(key), self._materials(other) if other else (), strict=False)
-        return len(list(takewhile(lambda pair: pair[0] == pair[1], pairs)))
-
-    def _materials(self, key: KmsKey) -> list[bytes]:
-        opened = self._local.sealer.open_material
-        return [
-            sealed if held_material(sealed) else opened(key.key_id, number, sealed)
-            for number, sealed in enumerate(key.versions)
-        ]
 
 
 def _entities(state: ClusterState) -> dict[str, object]:

@@ -48,7 +48,7 @@ class SitePromotion:
             raise CommandRefused("InvalidState", "This site is not read-only, so there is nothing to promote.")
         if site.role != FOLLOWER:
             return self._reclaim(site, request)
-        if not (local.progress(site).complete_ms or request.force):
+        if local.progress(site).is_first_copy and not request.force:
             raise CommandRefused("InvalidState", f"The first copy is not complete. Wait for it. {_FORCE}")
         link = local.link(site, lambda: local.progress(site).turn)
         try:

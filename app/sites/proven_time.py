@@ -8,12 +8,14 @@ The beginning of a pass is read from the slower clock of the two sites, so the t
 set back by an hour, so is the time. The monotonic clock of this process shows such a step.
 """
 
-from collections.abc import Iterable
+from collections.abc import Collection
 from typing import Final
 
 from app.core.cluster.site_status import CLOCKS_APART_MS_MAX
 from app.sites.comparisons import AUDIT_CHANGE_MS
 
+TRACKED_MAX: Final = 100_000
+"""While a pass leaves more changes, the time stands still."""
 _STEP_MS_MIN: Final = 1_000  # smaller differences are delays and drift
 
 
@@ -42,17 +44,25 @@ class ProvenTime:
         if step_ms >= _STEP_MS_MIN:
             self.complete_ms = max(0, self.complete_ms - step_ms)
             self._reading = now_ms, now_s
-            self._previous_ms = None
-            self._left = {}
+            self._forget_changes()
+
+    def _forget_changes(self) -> None:
+        self._previous_ms = None
+        self._left = {}
 
     def begin_pass(self, began_ms: int, began_s: float) -> None:
         """Note the beginning of a pass, by the slower clock."""
         self.check_clock(began_ms, began_s)
         self._reading = began_ms, began_s
 
-    def end_pass(self, began_ms: int, left: Iterable[bytes], held_ms: int, *, is_comparing: bool) -> None:
+    def end_pass(self, began_ms: int, left: Collection[bytes], held_ms: int, *, is_comparing: bool) -> None:
         """Advance the time. `began_ms`: 0 if the pass proves nothing. `left`: the ids of the changes that it has not
         applied. `held_ms`: the earliest date of those and of the comparisons, which may stand for older writes."""
+        if held_ms > AUDIT_CHANGE_MS:  # a step of the clock may have gone unnoticed during a restart
+            self.complete_ms = min(self.complete_ms, held_ms)
+        if len(left) > TRACKED_MAX:
+            self._forget_changes()
+            return
         new_ms = self.new_changes_ms
         self._left = {change_id: self._left.get(change_id, new_ms) for change_id in left}
         if not began_ms or (is_comparing and self._previous_ms is None):  # such a comparison may be dated wrongly

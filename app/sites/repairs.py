@@ -17,7 +17,7 @@ from app.services.census.register import ACKNOWLEDGED, UNREADABLE, LossRegister,
 from app.services.jobs.records import UNCHECKED
 from app.services.storage.reader import StoredContent
 from app.sites.copier import KEY_ERRORS
-from app.sites.link import LinkFailed
+from app.sites.link import LinkFailed, LinkRefused
 from app.sites.local_site import LocalSite
 from app.sites.primary_objects import MeteredLink
 
@@ -72,6 +72,8 @@ class LossRepairs:
         failures: list[Exception] = []
         Pool(_AT_ONCE).map(partial(self._try_repair, queue, failures), lost)
         if failures and isinstance(failures[-1], LinkFailed):
+            if isinstance(failures[-1], LinkRefused):  # as by release 0.6.0
+                self._rest()
             raise failures[-1]
         if failures:
             warn("object not repaired from the primary", failures[0])

@@ -65,7 +65,7 @@ def start_site_work(
     running.run_job("site fitness", _SECONDS, following.check_fitness)
     running.run_every_until_idle("site repair", _REPAIR_SECONDS, following.repair)
     running.run_every("site rivals", WATCH_SECONDS, RivalWatch(local, warn).step)
-    return SiteAdmin(local, upkeep, fitness, locked)
+    return SiteAdmin(local, upkeep, fitness)
 
 
 def _features(settings: Settings) -> set[str]:

@@ -6,6 +6,7 @@ from botocore.exceptions import ClientError
 from tests.support.cluster.node_machines import node_machines
 from tests.support.sites.real_sites import ClusterSite, now_ms, running_pair
 from tests.support.sites.timed_ledger import TimedLedger
+from tests.support.waiting import wait_until
 from tests.support.wire.signer import Credentials
 
 BUCKET = "ledger"
@@ -61,7 +62,8 @@ def promote_by_force(pair, ledger):
     assert ledger.verify(client, promotion["complete_ms"]) > 100
     assert error_code(pair.b.s3(REVOKED).list_buckets) == "InvalidAccessKeyId"
     client.put_object(Bucket=BUCKET, Key="only-at-the-follower", Body=b"new")
-    assert "former_primary_writable" in pair.b.condition_codes()
+    # The status of a cluster has the conditions of the last heartbeats.
+    wait_until(lambda: "former_primary_writable" in pair.b.condition_codes(), 60, interval_s=1)
 
 
 def fail_back(pair):

@@ -66,8 +66,8 @@ class SiteShape(Shape):
 
 
 class SiteAddressShape(Shape):
-    """How this site reaches the other. `url`: its S3 endpoint. `authorities`: further certificates to trust, as PEM.
-    A field that is omitted stays as it is."""
+    """How this follower reaches the primary. `url`: its S3 endpoint. `authorities`: further certificates to trust,
+    as PEM. A field that is omitted stays as it is."""
 
     url: str = ""
     authorities: str | None = Field(default=None, max_length=REMOTE_CERTIFICATES_CHARS_MAX)
@@ -167,8 +167,6 @@ def site_endpoints(actions: Callable[[], SiteActions], status: Callable[[], Site
         actions().set_rate(request.body.bytes_per_s)
 
     def move(request: AdminRequest) -> None:
-        if not request.call.caller.root:  # whoever responds at the address gets the key of the link
-            raise S3Error("AccessDenied", "Only the root user can change the address of the other site.")
         actions().set_address(request.body.url, request.body.authorities)
 
     def compare(_: AdminRequest) -> None:
@@ -183,7 +181,7 @@ def site_endpoints(actions: Callable[[], SiteActions], status: Callable[[], Site
         ("POST", _SITE + "/follow", "FollowSite", "Follow another site.", follow, FollowShape, SitePreviewShape),
         ("POST", _SITE + "/promote", "PromoteSite", "Promote this site.", promote, PromoteSiteShape, SitePreviewShape),
         ("PUT", _SITE + "/rate", "PutSiteRate", "Limit the rate of this follower.", limit, SiteRateShape, None),
-        ("PUT", _SITE + "/address", "PutSiteAddress", "Set the other site's address.", move, SiteAddressShape, None),
+        ("PUT", _SITE + "/address", "PutSiteAddress", "Set the primary's address.", move, SiteAddressShape, None),
         ("POST", _SITE + "/comparison", "CompareSite", "Compare this follower with the primary.", compare, None, None),
         ("DELETE", _SITE, "ForgetSite", "Forget the second site of this primary.", stop, None, None),
     )

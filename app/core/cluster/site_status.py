@@ -42,6 +42,12 @@ class FollowerProgress(NamedTuple):
     features: Sequence[str] | None = None  # of the primary; see app/sites/fitness.py
     harms: Sequence[Mapping[str, Any]] | None = None  # that a switch would do, as of the follower's last check
     has_kept: bool = False  # a COMPLIANCE lock has prevented a change of the primary
+    was_complete: bool = False  # in this term; `complete_ms` can return to 0
+
+    @property
+    def is_first_copy(self) -> bool:
+        """Whether the copy has never been complete. No message of the primary makes that true again."""
+        return not (self.complete_ms or self.was_complete)
 
     def proven_ms(self, now_ms: int) -> int:
         """The time in `complete_ms`, or 0 if that is in the future. It then comes from a wrong clock."""
@@ -150,7 +156,7 @@ def status_of(site: Site, progress: FollowerProgress, identities: str, now_ms: i
         is_silent=_is_older(progress.contact_ms or site.since_ms, now_ms, LAG_SECONDS_MAX * 1000),
         problem=progress.problem if complete_ms == progress.complete_ms else _CLOCK_SET_BACK,
         is_refused=progress.is_refused,
-        is_first_copy=not progress.complete_ms,
+        is_first_copy=progress.is_first_copy,
         is_comparing=progress.is_comparing,
         is_changing=site.role == HANDOVER or bool(site.switch_until_ms),
         awaits_other_site=bool(site.peer_role),

@@ -341,6 +341,8 @@ class MultipartUploads:
     def abort(self, call: RequestContext, target: UploadTarget) -> None:
         """Delete the upload and its parts; durable on return. Raises NoSuchUpload, also for a completed upload."""
         upload = self.find(call, target, "s3:AbortMultipartUpload")
+        if " arn:aws:zapfs:::jobs/" in upload.initiator:  # at a follower, it brings an object of the primary
+            self._guard.directory.state().site.require_writable()
         try:
             self._store.upload_abort(upload.upload_id)
         except Missing:

@@ -136,7 +136,7 @@ class SiteServer:
         self.following = Following(self.local, holder, self._make_follower, fitness)
         self.rivals = RivalWatch(self.local, lambda event, _: self.warnings.append(event))
         self.upkeep = self._new_upkeep()
-        self.admin = SiteAdmin(self.local, self.upkeep, fitness, self._locked)
+        self.admin = SiteAdmin(self.local, self.upkeep, fitness)
 
     def _new_upkeep(self) -> Upkeep:
         return Upkeep(self.local, lambda event, _: self.warnings.append(event))

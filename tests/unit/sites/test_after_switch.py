@@ -1,5 +1,7 @@
 """The snapshots of a former follower do not restrict its clients."""
 
+import re
+
 import pytest
 
 from app.core.cluster import Limits, Scope, SetLimits
@@ -73,3 +75,21 @@ def test_another_snapshot_still_prevents_the_deletion(pair, monkeypatch, is_seen
     if not is_seen:
         monkeypatch.setattr(primary.store, "snapshots_list", lambda _: protective)
     assert b"has snapshots" in primary.send("DELETE", "/bucket").body
+
+
+def test_clients_of_a_follower_abort_their_own_uploads_but_not_those_of_the_copier(pair):
+    def upload_ids(reply) -> list[str]:
+        return re.findall("<UploadId>(.*?)<", reply.body.decode())
+
+    def abort_all(_: str) -> None:
+        for each in upload_ids(pair.follower.ok("GET", "/bucket?uploads")):
+            errors.add(error_code(pair.follower.send("DELETE", f"/bucket/k?uploadId={each}")))
+
+    pair.primary.ok("POST", "/bucket/k?uploads")
+    pair.switch()
+    pair.primary.ok("PUT", "/bucket/k", noise(30_000), {"x-amz-write-offset-bytes": "5"})
+    errors: set[str] = set()
+    pair.network.before = abort_all
+    pair.drain()
+    assert errors == {"", "ReadOnlySite"}
+    pair.assert_same()

@@ -7,6 +7,7 @@ import pytest
 from app.core.cluster.site_status import PromoteRequest
 from app.core.errors import CommandRefused, Unavailable
 from app.core.harm import EXPIRED
+from app.sites import follower, proven_time
 from app.sites.link import LinkFailed
 from tests.support.in_process_server import noise
 
@@ -105,3 +106,25 @@ def test_reports_keep_a_follower_from_being_silent_unless_its_passes_fail(pair):
         pair.copy()
     pair.follower.following.report()
     assert pair.follower.status().is_silent
+
+
+def test_a_missing_change_corrects_a_time_that_was_in_the_future_before_a_restart(pair):
+    pair.set_clocks(60, 60)
+    pair.round()
+    pair.follower.following.close()
+    pair.set_clocks(0, 0)
+    written_ms = put_uncopyable(pair)
+    pair.later(55)
+    pair.round()
+    assert pair.follower.status().complete_ms == written_ms
+
+
+def test_the_time_stands_still_while_too_many_changes_are_left(pair, monkeypatch):
+    for module in (follower, proven_time):
+        monkeypatch.setattr(module, "TRACKED_MAX", 0)
+    complete_ms = pair.follower.status().complete_ms
+    put_uncopyable(pair)
+    rounds(pair, 2)
+    assert pair.follower.status().complete_ms == complete_ms
+    pair.primary.ok("DELETE", "/bucket/late")
+    pair.drain()

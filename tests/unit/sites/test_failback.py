@@ -1,14 +1,19 @@
 """What a former primary shows before it follows again, and how it keeps its locked versions."""
 
+from dataclasses import replace
+from hashlib import blake2b
+
 import pytest
 
 from app.core.cluster import AddKey, Create, Holder, Limits, RemoveKey, Scope, SetLimits, User
 from app.core.cluster.state import SSE_S3_KEY
-from app.core.errors import CommandRefused, S3Error
+from app.core.errors import CommandRefused, S3Error, Unavailable
 from app.core.harm import DELETED, KINDS, OUTDATED, UNLOCKED, UNRESTRICTED
 from app.core.model import iso_time
+from app.core.partitions import beside
 from app.core.s3.versions import version_ref_of
-from app.sites import link_server
+from app.services.census.register import UNREADABLE, LossRegister
+from app.sites import divergence, link_server
 from tests.model.site_ledger import stored_state
 from tests.support.in_process_server import noise
 from tests.support.job_server import SSE_C, SSE_KMS, SSE_S3
@@ -168,7 +173,8 @@ def test_two_failbacks_keep_two_versions_with_the_same_number(locking):
 
 
 @pytest.mark.parametrize("headers", [SSE_S3, SSE_KMS], ids=["rotated key", "new key"])
-def test_a_locked_version_outlasts_key_material_that_only_the_former_primary_has(locking, headers):
+def test_a_locked_version_outlasts_key_material_that_only_the_former_primary_has(locking, monkeypatch, headers):
+    monkeypatch.setattr(divergence, "_SECONDS_MAX", -1)  # the preview reaches no version
     former = locking.primary
     former.kms.rotate(SSE_S3_KEY)
     former.kms.create("named")
@@ -208,3 +214,58 @@ def test_a_switch_gives_the_other_site_a_version_that_the_follower_has_kept(lock
     locking.finish_switch()
     locking.drain()
     assert locking.follower.ok("GET", "/locked/k").body == b"evidence"
+
+
+def test_a_disabled_key_of_a_locked_version_is_named_and_can_be_enabled(locking):
+    former = locking.primary
+    former.kms.create("named")
+    former.ok("PUT", "/locked/k", b"evidence", compliance(locking) | SSE_KMS)
+    version = current(former, b"k")
+    former.kms.set_enabled("named", False)
+    fail_over(locking)
+    locking.follow(*KINDS)
+    with pytest.raises(Unavailable):
+        locking.round()
+    assert "zapfs admin kms enable" in former.status().problem
+    former.kms.set_enabled("named", True)
+    locking.drain()
+    assert read_kept(former, version) == [b"evidence"]
+
+
+def test_a_damaged_locked_version_is_given_up_only_when_its_loss_is_acknowledged(locking):
+    former = locking.primary
+    former.ok("PUT", "/locked/k", b"evidence", compliance(locking))
+    former.damage(current(former, b"k"))
+    fail_over(locking)
+    locking.follow(*KINDS)
+    for _ in range(8):
+        locking.round()
+    assert "zapfs admin loss acknowledge" in former.status().failure
+    losses = LossRegister(former.store)
+    losses.acknowledge(losses.versions(UNREADABLE, b""))
+    locking.drain()
+    locking.assert_same()
+
+
+def test_the_clock_of_the_primary_does_not_make_a_follower_give_up_a_locked_version(locking):
+    locking.primary.ok("PUT", "/locked/k", b"evidence", compliance(locking))
+    locking.drain()
+    version = current(locking.primary, b"k")
+    locking.follower.following.close()
+    locking.set_clocks(-30, 0)
+    locking.primary.store.delete_version(version.bucket_id, b"k", version_ref_of(version))
+    locking.drain()
+    assert locking.follower.ok("GET", "/locked/k").body == b"evidence"
+
+
+def test_a_bucket_of_the_primary_does_not_pass_for_the_one_with_locked_versions(locking):
+    former = locking.primary
+    former.ok("PUT", "/locked/k", b"evidence", compliance(locking))
+    version = current(former, b"k")
+    bucket = former.store.bucket_get("locked")
+    first_id = beside(blake2b(b"0", key=bucket.bucket_id, digest_size=16).digest(), bucket.bucket_id)
+    former.store.bucket_create(replace(bucket, bucket_id=first_id, name="locked-decoy"))
+    locking.drain()
+    locking.follower._locked.keep(bucket, current(locking.follower, b"k"))
+    assert read_kept(locking.follower, version) == [b"evidence"]
+    assert locking.follower.versions(locking.follower.store.bucket_get("locked-decoy")) == []

@@ -148,3 +148,10 @@ def test_an_untrusted_certificate_does_not_lead_to_a_forced_promotion(pair, monk
     with pytest.raises(CommandRefused, match="zapfs backup follow --site-ca-file"):
         pair.follower.admin.promote(PromoteRequest(allow=(DELETED,)))
     assert not pair.promote_by_force().is_planned
+
+
+def test_a_primary_does_not_send_the_key_of_the_link_to_a_given_address(pair):
+    pair.network.calls.clear()
+    with pytest.raises(CommandRefused, match="not a follower"):
+        pair.primary.admin.set_address(pair.follower.address, None)
+    assert pair.network.calls == []
