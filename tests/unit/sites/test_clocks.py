@@ -32,6 +32,7 @@ def rounds(pair, count: int) -> None:
 def test_the_time_does_not_pass_a_missing_object_while_the_clocks_differ(pair, errors_s):
     pair.set_clocks(*errors_s)
     pair.round()
+    assert pair.follower.status().complete_ms == pair.clock.now_ms + min(errors_s) * 1000
     written_ms = put_uncopyable(pair)
     rounds(pair, 9)
     for server in (pair.primary, pair.follower):
