@@ -5,11 +5,13 @@ Server header says so, but nginx replaces that header. RecognizedRemotes puts it
 """
 
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any, Final
 
 from gevent.lock import Semaphore
 
 from app.core.cluster.remotes import Remote
+from app.core.errors import Unavailable
 from app.core.policy.minio import OWNER_ID
 from app.ports.remotes import NO_HEADERS, RemoteRefusal, Remotes, RemoteStore
 
@@ -48,7 +50,7 @@ class RecognizedRemotes:
 
 
 class _RecognizedRemote:
-    """app.ports.remotes.RemoteStore. No response is returned while the server is unknown."""
+    """app.ports.remotes.RemoteStore. No response is returned while an outage leaves the server unknown."""
 
     def __init__(self, store: RemoteStore) -> None:
         self.remote = store.remote
@@ -57,14 +59,14 @@ class _RecognizedRemote:
         self._asking = Semaphore()
 
     def call(self, operation: str, headers: Mapping[str, str] = NO_HEADERS, /, **parameters: Any) -> dict[str, Any]:
-        return self._named(self._store.call(operation, headers, **parameters))
+        return self._named(self._store.call(operation, headers, **parameters), parameters.get("Bucket", ""))
 
     def open(self, **parameters: str) -> dict[str, Any]:
-        return self._named(self._store.open(**parameters))
+        return self._named(self._store.open(**parameters), parameters["Bucket"])
 
-    def _named(self, response: dict[str, Any]) -> dict[str, Any]:
+    def _named(self, response: dict[str, Any], bucket: str) -> dict[str, Any]:
         try:
-            if _headers(response) and not is_from(response, MINIO, ZAPFS) and self._has_owner_of_minio():
+            if _headers(response) and not is_from(response, MINIO, ZAPFS) and self._has_owner_of_minio(bucket):
                 _headers(response)["server"] = MINIO
         except BaseException:
             if "Body" in response:
@@ -72,13 +74,27 @@ class _RecognizedRemote:
             raise
         return response
 
-    def _has_owner_of_minio(self) -> bool:
-        """All of MinIO's buckets have one fixed owner, and any key that may list a bucket may ask. Raises
-        Unavailable."""
+    def _has_owner_of_minio(self, bucket: str) -> bool:
+        """All of MinIO's buckets and objects have one fixed owner. Only an answer is remembered: a key can get the
+        permission to list later. Raises Unavailable."""
         with self._asking:
             if self._is_minio is None:
-                try:
-                    self._is_minio = self._store.call("list_buckets").get("Owner", {}).get("ID") == OWNER_ID
-                except RemoteRefusal:
-                    self._is_minio = False
-            return self._is_minio
+                self._is_minio = self._ask_for_owner(bucket)
+            return bool(self._is_minio)
+
+    def _ask_for_owner(self, bucket: str) -> bool | None:
+        """Whether it is MinIO's; None if the source does not say. A proxy may forward only the paths of buckets."""
+        try:
+            return bool(self._store.call("list_buckets").get("Owner", {}).get("ID") == OWNER_ID)
+        except (RemoteRefusal, Unavailable) as error:
+            is_minio = self._ask_for_owner_of_object(bucket) if bucket else None
+            if is_minio is None and isinstance(error, Unavailable):
+                raise
+            return is_minio
+
+    def _ask_for_owner_of_object(self, bucket: str) -> bool | None:
+        with suppress(RemoteRefusal):
+            listing = self._store.call("list_objects_v2", Bucket=bucket, MaxKeys=1, FetchOwner=True)["Document"]
+            if b"<Contents>" in listing:
+                return f"<ID>{OWNER_ID}</ID>".encode() in listing
+        return None

@@ -167,6 +167,8 @@ class OtherStore:
         if self.markers_last:
             page.sort(key=lambda row: row[1].data is None)
         document += "".join(self._row(key, each, versions) for key, each in page)
+        if given.get("FetchOwner"):
+            document = document.replace("</Contents>", f"<Owner><ID>{self.owner}</ID></Owner></Contents>")
         return f'<{name} xmlns="http://s3.amazonaws.com/doc/2006-03-01/">{document}</{name}>'.encode()
 
     def _row(self, key: str, each: Stored, versions: bool) -> str:

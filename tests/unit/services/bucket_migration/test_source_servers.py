@@ -13,6 +13,7 @@ from tests.support.remotes.migrated_bucket import NAME, Move
 from tests.support.remotes.migration_source import GONE, OtherStore, fail
 
 PAST = 1_799_000_000_000
+DENIED = RemoteRefusal("AccessDenied", 403, "")
 
 
 def behind_nginx(owner=OWNER_ID, *, versioned=True):
@@ -40,16 +41,31 @@ def test_restore_of_minio_is_detected_behind_a_proxy(zapfs):
     assert (move.turns().open, move.get("k")) == (1, b"newer")
 
 
-@pytest.mark.parametrize("refusal", [None, RemoteRefusal("AccessDenied", 403, "")])
-def test_each_remote_is_asked_once_until_its_settings_change(refusal):
-    there = behind_nginx()
-    there.faults |= {"list_buckets": fail(refusal)} if refusal else {}
+def is_recognized(remotes):
+    return is_from(remotes.get("old").call("get_bucket_versioning", Bucket=NAME), MINIO)
+
+
+@pytest.mark.parametrize("is_minio", [True, False])
+@pytest.mark.parametrize("error", [None, DENIED, RemoteRefusal("404", 404, ""), GONE])
+def test_each_remote_is_asked_once_until_its_settings_change(error, is_minio):
+    """A key may be limited to a bucket, and a proxy may forward only the paths of buckets."""
+    there = behind_nginx(OWNER_ID if is_minio else "another")
+    there.put("k", b"data", PAST)
+    there.faults |= {"list_buckets": fail(error)} if error else {}
     remotes = RecognizedRemotes(there)
-    for _ in range(3):
-        assert is_from(remotes.get("old").call("get_bucket_versioning", Bucket=NAME), MINIO) == (not refusal)
+    assert [is_recognized(remotes) for _ in range(3)] == [is_minio] * 3
     assert there.asked.count("list_buckets") == 1
     there.remote, there.owner = replace(there.remote, url="http://new"), "another"
-    assert not is_from(remotes.get("old").call("get_bucket_versioning", Bucket=NAME), MINIO)
+    assert not is_recognized(remotes)
+
+
+def test_minio_is_recognized_once_the_key_may_list():
+    there = behind_nginx()
+    there.denied = {"list_buckets", "list_objects_v2"}
+    remotes = RecognizedRemotes(there)
+    assert not is_recognized(remotes)
+    there.denied = set()
+    assert is_recognized(remotes)
 
 
 def test_nothing_starts_while_the_server_is_unknown(zapfs):
