@@ -57,11 +57,10 @@ class CopyRoom:
 
     def require(self, size: int) -> None:
         """Raises NoRoom unless `size` more bytes fit."""
-        while size and (space := self._current()) is not None:
-            room = room_for_copies(space, self._kept_share)
-            if size <= room - (self._begun - self._measured):
-                return
-            if size > room or self._pause is None:
+        if self._measuring.locked() and self._fits(size):
+            return  # a device that does not respond can delay a measurement for long
+        while size and (space := self._current()) is not None and not self._fits(size):
+            if size > room_for_copies(space, self._kept_share) or self._pause is None:
                 self._is_outdated = self._pause is not None  # the next attempt may follow an operator's remedy
                 free, kept = rounded_size(space.free), rounded_size(int(space.total * self._kept_share))
                 raise NoRoom(f"the next object needs {rounded_size(size)}, {free} is free, {kept} is kept for clients")
@@ -77,14 +76,22 @@ class CopyRoom:
         finally:
             self._ended += size
 
+    def _fits(self, size: int) -> bool:
+        """By the last measurement."""
+        unmeasured = self._begun - self._measured
+        return self._space is not None and size + unmeasured <= room_for_copies(self._space, self._kept_share)
+
     def _current(self) -> UsableSpace | None:
         with self._measuring:
-            now_s, measured = self._monotonic(), self._measured
-            if now_s >= self._period_s + _MEASURED_SECONDS:
-                measured, self._ended_before_period = self._ended_before_period, self._ended
-                self._period_s, self._is_outdated = now_s, True
-            if self._is_outdated:
-                self._space, self._measured, self._is_outdated = self._measure(), measured, False
+            measured, ended = self._measured, self._ended
+            is_over = self._monotonic() >= self._period_s + _MEASURED_SECONDS
+            if is_over:
+                measured = self._ended_before_period
+            if is_over or self._is_outdated:
+                is_first, self._space = self._space is None, self._measure()
+                self._measured, self._is_outdated = measured, False
+                if is_over or is_first:  # the period begins now, so that a slow measurement is not repeated at once
+                    self._period_s, self._ended_before_period = self._monotonic(), ended
             return self._space
 
 

@@ -2,7 +2,9 @@
 
 from contextlib import closing
 
+import gevent
 import pytest
+from gevent.event import Event
 
 from app.api.admin.migrations import _shape
 from app.cli.admin.migration_commands import format_migration
@@ -132,3 +134,36 @@ def test_writes_count_until_a_measurement_must_include_them():
         write(5)
     with pytest.raises(NoRoom):
         write(5)
+
+
+def test_slow_measurement_is_not_repeated_at_once():
+    now_s = [0.0]
+
+    def measure():  # a device does not respond
+        now_s[0] += 10
+        return UsableSpace(100, 100)
+
+    room = CopyRoom(measure, 0.05, lambda: now_s[0])
+    for _ in range(5):
+        room.require(1)
+    assert now_s == [10]
+
+
+def test_write_that_fits_does_not_wait_for_a_measurement():
+    now_s, responds = [0.0], Event()
+
+    def measure():
+        responds.wait()
+        return UsableSpace(100, 100)
+
+    room = CopyRoom(measure, 0.05, lambda: now_s[0])
+    responds.set()
+    room.require(1)
+    responds.clear()
+    now_s[0] += 60
+    measuring, other = gevent.spawn(room.require, 1), gevent.spawn(room.require, 1)
+    gevent.idle()
+    ready = measuring.ready(), other.ready()
+    responds.set()
+    gevent.joinall([measuring, other], raise_error=True)
+    assert ready == (False, True)
