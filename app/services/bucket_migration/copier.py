@@ -275,14 +275,13 @@ class VersionCopier:
         again."""
         found = source.describe(version, source.head(version), locks=bucket.object_lock)
         options = self._options(bucket, found, origin)
-        upload = self._resumed_upload(bucket, version, found, origin) or self._begin_upload(
-            bucket, version, found, origin
-        )
+        upload = self._resumed_upload(bucket, version, found, origin)
+        received = {} if upload is None else {part.number: part.size for part in self._parts(upload)}
+        self._room.require(max(0, version.size - sum(received.values())))  # before a request for each part's size
+        upload = upload or self._begin_upload(bucket, version, found, origin)
         target = UploadTarget(ObjectRef(bucket.name, version.key), upload.upload_id.hex())
         try:
-            received = {part.number: part.size for part in self._parts(upload)}
             sizes, is_exact = source.part_sizes(version)
-            self._room.require(sum(size for number, size in enumerate(sizes, 1) if received.get(number) != size))
             start = 0
             for number, length in enumerate(sizes, 1):
                 if received.get(number) != length:
@@ -400,7 +399,10 @@ class VersionCopier:
         sealed = self._writers.new_objects.sealing.for_new_object(self._call(), bucket, version.key, _encryption(found))
         attributes = replace(self.attributes(found), encryption=None if sealed is None else sealed.encryption)
         described = listed_version(bucket, version, seq, attributes)
-        return described._replace(checksum=checksum_of(found.headers), part_count=part_count(version.etag))
+        count = part_count(version.etag)
+        if count == 1:  # a file that is too large for one part is split
+            count = len(source.part_sizes(version)[0])
+        return described._replace(checksum=checksum_of(found.headers), part_count=count)
 
     def attributes(self, found: SourceObject) -> Attributes:
         """The attributes that a copy gets, except for its encryption."""

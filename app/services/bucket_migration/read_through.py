@@ -8,7 +8,7 @@ other sources what there is no room for.
 
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import closing, contextmanager
+from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
 from hashlib import blake2b
@@ -19,7 +19,6 @@ import gevent
 from gevent.lock import BoundedSemaphore
 
 from app.core.errors import Full, Missing, RemoteUnavailable, S3Error, Unavailable
-from app.core.limits import MIB
 from app.core.model import (
     NULL_VERSION,
     NULL_VERSION_REF,
@@ -65,6 +64,7 @@ from app.ports.metadata import (
 )
 from app.ports.remotes import RemoteRefusal, Remotes
 from app.services.bucket_migration.copier import VersionCopier, is_copy
+from app.services.bucket_migration.direct_read import DirectRead
 from app.services.bucket_migration.kept_copies import stamped
 from app.services.bucket_migration.settings_check import source_of
 from app.services.bucket_migration.source import (
@@ -80,7 +80,7 @@ _DESCRIBED_MAX: Final = 1_000
 _WAIT_SECONDS_MAX: Final = 50.0  # for a copy; clients wait a minute for a response
 _DESCRIPTIONS_MAX: Final = 3  # attempts for an object that is replaced at the source meanwhile
 _NOT_MIGRATED: Final = "This bucket is being migrated, and the request needs data from the source"
-_PIECE_BYTES: Final = MIB  # of an object that is read from the source without a copy
+_PART_LISTS_MAX: Final = 64  # objects that clients download by part number from a source; up to 400 KiB each
 _SEE_STATUS: Final = "The operator should run `zapfs admin migrate status`."
 
 
@@ -105,6 +105,7 @@ class ReadThrough:
         self._last_sources: dict[str, SourceBucket] = {}
         self._slots: dict[str, BoundedSemaphore] = {}
         self._copies: dict[tuple[BucketId, bytes], tuple[VersionRef | None, gevent.Greenlet]] = {}
+        self._part_lists: OrderedDict[tuple[BucketId, SourceVersion], list[int]] = OrderedDict()
 
     @property
     def _copier(self) -> VersionCopier:
@@ -170,8 +171,26 @@ class ReadThrough:
                 is_named = wanted is None or (wanted.version_id == listed.stored_id and wanted.seq in (0, seq))
                 if is_named and not self._copier.was_removed(bucket, listed):
                     version = self._copier.describe(bucket, source, listed, seq)
-                    return UncopiedVersion(version, partial(_part, source, listed), partial(_pieces, source, listed))
+                    direct = DirectRead(source, listed)
+                    read = partial(source.read_verified, listed) if source.is_volume else direct.pieces
+                    return UncopiedVersion(version, partial(self._part, bucket, source, listed), partial(_pieces, read))
         return None
+
+    def _part(self, bucket: Bucket, source: SourceBucket, version: SourceVersion, number: int) -> Part | None:
+        with _errors_for_clients():
+            sizes = source.stored_part_sizes(version) if source.is_volume else self._part_sizes(bucket, source, version)
+        if number > len(sizes):
+            return None
+        return Part(b"", number, b"", sizes[number - 1], "", version.modified_ms, start=sum(sizes[: number - 1]))
+
+    def _part_sizes(self, bucket: Bucket, source: SourceBucket, version: SourceVersion) -> list[int]:
+        """They are remembered, because they cost a request each."""
+        place = bucket.bucket_id, version
+        sizes = self._part_lists.pop(place, None) or source.part_sizes(version)[0]
+        self._part_lists[place] = sizes
+        if len(self._part_lists) > _PART_LISTS_MAX:
+            self._part_lists.popitem(last=False)
+        return sizes
 
     def _source(self, moving: MovingBucket) -> SourceBucket:
         try:
@@ -286,23 +305,9 @@ def _errors_for_clients() -> Iterator[None]:
         raise Unavailable(f"copying from the migration source failed: {error}") from error
 
 
-def _part(source: SourceBucket, version: SourceVersion, number: int) -> Part | None:
+def _pieces(read: Callable[[int, int], Iterator[bytes]], start: int, length: int) -> Iterator[bytes]:
     with _errors_for_clients():
-        sizes = source.stored_part_sizes(version) if source.is_volume else source.part_sizes(version)[0]
-    if number > len(sizes):
-        return None
-    return Part(b"", number, b"", sizes[number - 1], "", version.modified_ms, start=sum(sizes[: number - 1]))
-
-
-def _pieces(source: SourceBucket, version: SourceVersion, start: int, length: int) -> Iterator[bytes]:
-    with _errors_for_clients():
-        if source.is_volume:
-            yield from source.read_verified(version, start, length)
-            return
-        with closing(source.open(version, start, length)) as body:
-            buffer = memoryview(bytearray(min(length, _PIECE_BYTES)))
-            while size := body.receive(buffer):
-                yield bytes(buffer[:size])
+        yield from read(start, length)
 
 
 def _within(

@@ -32,6 +32,7 @@ _ENCRYPTED: Final = "x-amz-server-side-encryption"
 _MD5_CHARS: Final = 32
 _EMPTY_PAGES_MAX: Final = 10_000  # in a row
 _FOLDERS_MAX: Final = 10_000  # for which the permission to read tags is remembered
+_FS_MODE_ETAG: Final = "0" * _MD5_CHARS + "-1"  # of every file that MinIO's FS mode did not receive through S3
 _PARTS_SUFFIX: Final = re.compile(r"-([0-9]{1,5})$")
 _SERVERS_THAT_SET_TIMES: Final = (MINIO, ZAPFS)  # rclone reports the times of files, and calls itself AmazonS3
 _GCS_AS_S3: Final = {"x-amz-interop-list-objects-format": "enabled"}
@@ -422,6 +423,10 @@ def _fault_of(operation: str, refusal: RemoteRefusal) -> SourceFault:
 
 def _is_replaced(version: SourceVersion, response: Mapping[str, Any]) -> bool:
     etag = response.get("ETag", "").strip('"').lower()
+    if version.etag == _FS_MODE_ETAG:
+        modified_s = parse_http_date(response["ResponseMetadata"]["HTTPHeaders"].get("last-modified", ""))
+        if modified_s is not None and modified_s != version.modified_ms // 1000:
+            return True
     return bool(etag and version.etag and etag != version.etag)
 
 

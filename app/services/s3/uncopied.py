@@ -12,7 +12,9 @@ class UncopiedVersion(NamedTuple):
 
     version: Version
     part: Callable[[int], Part | None]  # by number
-    read: Callable[[int, int], Iterator[bytes]]  # the bytes [start, start + length), verified if of a volume
+    read: Callable[
+        [int, int], Iterator[bytes]
+    ]  # the bytes [start, start + length), verified as far as the source allows
 
 
 class NoRoomForCopy(RemoteUnavailable):
