@@ -15,6 +15,7 @@ from app.core.encryption import FRAME_BYTES
 from app.core.errors import Corrupt
 from app.core.model import Checksum, ContentPage, Part, Version
 from app.core.partitions import created_ms_of
+from app.core.s3.versions import is_from_minio
 
 _MD5_ETAG: Final = re.compile(r"[0-9a-f]{32}")
 _WRITE_BEGINS_MS_MAX: Final = 60_000  # between the date of a request and the id of its content
@@ -49,10 +50,12 @@ def comparable_digests(owner: Version | Part) -> list[StoredDigest]:
 
 def _is_own_md5(owner: Version | Part) -> bool:
     """Whether a wrong ETag would be a fault of this store. Nothing records where an ETag was computed, and one of
-    another store may only look like an MD5. A migrated version is dated before its content. Its copies keep the ETag
-    with a new date, so small contents, whose ETag was always computed correctly, are left out too."""
+    another store may only look like an MD5. A migrated version is dated before its content, or has MinIO's id. Its
+    copies keep the ETag with a new date, so small contents, whose ETag was always computed correctly, are left out
+    too."""
     is_replica = isinstance(owner, Version) and owner.attributes.replication.replica
     is_migrated = owner.modified_ms < created_ms_of(owner.ref_id) - _WRITE_BEGINS_MS_MAX
+    is_migrated |= isinstance(owner, Version) and is_from_minio(owner)
     is_large = has_several_chunks(owner.size, is_encrypted=False)
     return is_large and not (is_replica or is_migrated) and bool(_MD5_ETAG.fullmatch(owner.etag))
 

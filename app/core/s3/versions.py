@@ -52,6 +52,11 @@ def uuid_seq(made_ms: int) -> int:
     return _UUID_SEQS.start + 2**32 + (min(max(0, made_ms), 2**42) << 4)
 
 
+def is_from_minio(version: Version) -> bool:
+    """Whether it has the number of a version that was migrated with MinIO's id."""
+    return version.seq in _UUID_SEQS
+
+
 def version_text(version: Version) -> str:
     """The version id in requests and responses."""
     if version.version_id == NULL_VERSION:

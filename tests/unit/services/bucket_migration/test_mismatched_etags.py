@@ -91,6 +91,17 @@ def test_checksum_overrules_two_equal_reads(zapfs, parts, algorithm, summed):
     assert ["checksum" in reason for reason in reasons] == ([] if summed == DATA else [True])
 
 
+@pytest.mark.parametrize("versioned", [False, True])
+def test_fsck_accepts_a_large_object_that_was_copied_right_after_its_upload(zapfs, versioned):
+    there = OtherStore(versioned)
+    there.server = "MinIO"
+    move = Move(zapfs, there, started=True)
+    stored = there.put("k", bytes(8 * MIB + 1), zapfs.now_ms)
+    stored.etag = "1" * 32
+    assert move.turns(30).copied == 1
+    zapfs.check()
+
+
 def test_file_of_the_fs_mode_that_is_too_large_for_one_part_is_split():
     version = SourceVersion(b"k", "", PAST, PUT_BYTES_MAX + GIB, "0" * 32 + "-1")
     sizes, is_exact = SourceBucket(OtherStore(), NAME, versioned=False).part_sizes(version)
