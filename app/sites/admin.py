@@ -22,7 +22,7 @@ from app.sites.link import LinkFailed, LinkRefused, SiteLink, checked_address, r
 from app.sites.local_site import COMMAND_MARKING_SECONDS, MASTER_TOKEN, PROBE_NOTE, LocalSite
 from app.sites.messages import ATTACH_PURPOSE, Hello
 from app.sites.promotion import SitePromotion
-from app.sites.rivals import rival_of
+from app.sites.rivals import replaced_primaries, rival_of
 from app.sites.upkeep import Upkeep
 
 
@@ -44,6 +44,8 @@ class SiteAdmin:
         status = status_of(site, local.progress(site), digest, local.now_ms())._replace(rival=rival_of(local))
         if site.peer_role:
             status = status._replace(problem=self._upkeep.peer_problem)
+        if not site.role:
+            status = status._replace(other_site=next((each.url for each in replaced_primaries(local)), ""))
         if not is_detailed:
             return status
         usage = local.rows.usage()

@@ -139,7 +139,8 @@ class SitePromotion:
         preview = SitePreview(summarize([harm], request.allow), evidence=evidence)
         if not request.force:
             text = (
-                "The other site has taken over, or is doing so. To switch back, follow it first: zapfs backup follow."
+                "The other site has taken over, or is doing so. To switch back, follow it first: "
+                "zapfs backup follow URL --recovery-file FILE."
             )
             raise CommandRefused("InvalidState", f"{text} {_FORCE}")
         if not request.dry_run:

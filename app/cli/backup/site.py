@@ -58,7 +58,8 @@ def status_lines(status: Json) -> list[str]:
     """The fields that have something to say."""
     rival = status.get("rival", "")  # releases up to 0.6.0 lack the fields that are read with `get`
     if not status["role"]:
-        return ["this installation has no second site", *([f"warning: {rival}"] if rival else [])]
+        former = status["other_site"] and f"it has taken over from {status['other_site']}, which can now fail back"
+        return list(filter(None, ["this installation has no second site", former, rival and f"warning: {rival}"]))
     fields = {"role": status["role"], "other site": status["other_site"]}
     if status["is_first_copy"] and status["role"] == FOLLOWER:
         fields["first copy"] = _first_copy(status)

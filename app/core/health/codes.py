@@ -559,14 +559,14 @@ TWO_PRIMARIES: Final = ConditionKind(
     "two_primaries",
     WARNING,
     "both sites may accept writes",
-    "direct all clients to one site, and let the other follow it with `zapfs backup follow`; see "
-    "docs/reference/second-site.md",
+    "direct all clients to one site, and let the other follow it, as in a failback; see docs/reference/second-site.md",
 )
 SITE_DEMOTED: Final = ConditionKind(
     "site_demoted",
     WARNING,
     "this site is read-only, because its follower was promoted",
-    "direct the clients to the other site, and follow it with `zapfs backup follow`; see docs/reference/second-site.md",
+    "direct the clients to the other site, and follow it with `zapfs backup follow URL --recovery-file FILE`; see "
+    "docs/reference/second-site.md",
     blocks=WRITES,
 )
 FOLLOWER_STOPPED: Final = ConditionKind(
@@ -603,7 +603,7 @@ FOLLOWER_UNFIT: Final = ConditionKind(
     "follower_unfit",
     WARNING,
     "the follower cannot take over without harm",
-    "run `zapfs backup promote --dry-run` and `zapfs admin check` at the follower, and fix what they list",
+    "fix these causes at the follower; see docs/reference/second-site.md",
 )
 SITE_CLOCKS_DIFFER: Final = ConditionKind(
     "site_clocks_differ",

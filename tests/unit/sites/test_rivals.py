@@ -61,6 +61,13 @@ def test_the_rolled_back_primary_follows_again_after_a_preview_of_its_writes(pai
     pair.assert_same()
 
 
+def test_a_promoted_site_names_the_former_primary_until_it_is_forgotten(pair):
+    take_over_by_force(pair)
+    assert pair.primary.status()[:2] == ("", pair.follower.address)
+    pair.primary.admin.stop()
+    assert pair.primary.status()[:2] == ("", "")
+
+
 def test_without_proof_both_primaries_warn_and_neither_yields(pair):
     roll_back = pair.primary.take_image()
     pair.switch()
