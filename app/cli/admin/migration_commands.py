@@ -18,7 +18,7 @@ _INEXACT: Final = {
 }
 _RARE_COUNTS: Final = {  # a report without them keeps the text and the digest that 0.6.0 printed
     "removed": "  removed           {} copies, because they were deleted at the source",
-    "reread": "  read twice        {} versions, because their ETag at the source does not match their data",
+    "reread": "  read twice        {} versions, because their ETag at the source is not their MD5",
 }
 
 

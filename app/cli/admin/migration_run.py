@@ -39,6 +39,8 @@ class _Run:
         elif status["remote"] != request["remote"] or {*request["buckets"]} - {b["bucket"] for b in status["buckets"]}:
             raise ValueError(f"the migration {given['name']} has another source or other buckets; choose another name")
         elif status["state"] != "finished":
+            if request["buckets"] and len(status["buckets"]) > len({*request["buckets"]}):
+                print_error(f"warning: the migration {given['name']} has further buckets, and continues with all")
             self._import_users(request["remote"])
             if not given["dry_run"]:
                 status = self._send("POST", f"{self._path}/resume", None)
@@ -114,10 +116,11 @@ class _Run:
         if any(bucket["problem"] and not bucket["finished"] for bucket in status["buckets"]):
             self._faults.append("The copy is stalled, and is retried. Fix the cause, and repeat this command.")
             return status
-        report = self._send("POST", f"{self._path}/verify", None)
-        while not report["ended"]:
-            time.sleep(_POLL_SECONDS)
-            report = self._send("GET", f"{self._path}/report", None)
+        report = self._verify()
+        if self._given["finish"] and any(bucket["different"] for bucket in report["buckets"]):
+            print_error("copying the tags and locks that have changed at the source")  # a pass does so after a verify
+            status = self._wait(self._send("POST", f"{self._path}/resume", None))
+            report = self._verify()
         self._show("verification", report, format_report(report))
         if verdict := MIGRATION_COMMANDS["verify"].failure(report):
             self._faults.append(f"{verdict} Fix the cause or stop writing to the source, and repeat this command.")
@@ -127,6 +130,13 @@ class _Run:
             status = self._wait(self._send("POST", f"{self._path}/finish", {}))
             self._faults += [] if status["state"] == "finished" else ["The migration could not be finished."]
         return status
+
+    def _verify(self) -> Any:
+        report = self._send("POST", f"{self._path}/verify", None)
+        while not report["ended"]:
+            time.sleep(_POLL_SECONDS)
+            report = self._send("GET", f"{self._path}/report", None)
+        return report
 
     def _wait(self, before: Any) -> Any:
         """Until the state changes, or each bucket has completed a pass or has failed an attempt since the command."""

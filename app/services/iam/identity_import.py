@@ -108,6 +108,8 @@ def fetch_minio_export(remotes: Remotes, name: str) -> tuple[bytes, str]:
         raise CommandRefused("NoSuchEntity", str(error)) from error
     except (RemoteRefusal, Unavailable) as error:
         advice = "This requires MinIO and the permission admin:ExportIAM. To migrate without users, pass --no-users."
+        if isinstance(error, Unavailable):
+            advice = f"Check that the source is running. {advice}"
         raise CommandRefused("RemoteRefused", f"The users of {name} cannot be read: {error}. {advice}") from error
     return bytes(content), remote.remote.access_key
 

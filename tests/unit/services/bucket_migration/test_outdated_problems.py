@@ -51,3 +51,16 @@ def test_problem_ends_as_soon_as_a_retry_copies_something(move):
     seen = []
     move.there.faults = {"k19": lambda: seen.append(move.admin.find("m").progress[NAME].problem)}
     assert (move.turns().passes, seen[-1]) == (1, "")
+
+
+def test_run_copies_changed_tags_before_it_judges_the_finish(monkeypatch):
+    differences = iter([1, 0])
+    calls = []
+    run = migration_run._Run(lambda _, path, __: calls.append(path.rpartition("/")[2]), {"name": "m", "finish": True})
+    monkeypatch.setattr(run, "_wait", lambda _: {"state": "finished", "buckets": []})
+    monkeypatch.setattr(run, "_show", lambda *_: None)
+    monkeypatch.setattr(migration_run, "format_report", lambda _: [])
+    report = {"ended": "now", "problem": "", "complete": True}
+    monkeypatch.setattr(run, "_verify", lambda: report | {"buckets": [{"different": next(differences)}]})
+    run._complete({})
+    assert (calls, run._faults) == (["resume", "finish"], [])
