@@ -12,6 +12,7 @@ from app.core.limits import MIB
 from app.core.placement.cluster_map import erasure_coded_profile, replicated_profile
 from app.services.placement import fragments
 from app.services.placement.requests_in_progress import RequestsInProgress
+from app.services.placement.write_times import WriteTimes
 from tests.support.storage.chunk_stores import payload_of
 from tests.support.storage.memory_cluster import placed
 from tests.support.waiting import until
@@ -44,8 +45,11 @@ def stalled(cluster, numbers, call, seconds=5):
         device.calls.clear()
     for number in numbers:
         cluster.devices[number].gate.clear()
-    calls = [gevent.spawn(call, number) for number in CHUNKS]
-    gevent.idle()
+    with pytest.MonkeyPatch.context() as patch:
+        # The timers are real. On a busy machine they expire while the clock stands still, and would use up the budget.
+        patch.setattr(RequestsInProgress, "is_behind", lambda *_: False)
+        calls = [gevent.spawn(call, number) for number in CHUNKS]
+        gevent.idle()
     cluster.store.deps.now_s.now_s += seconds
     gevent.joinall(calls, timeout=0.3)
     yield calls
@@ -96,17 +100,14 @@ def have_ended_later(cluster, calls):
 
 def test_write_that_needs_a_handoff_gets_one_beyond_the_budget(cluster, monkeypatch):
     monkeypatch.setattr(fragments.HedgeBudget, "try_spend", lambda *_: False)
+    monkeypatch.setattr(WriteTimes, "record_quorum", lambda *_: None)  # the clock's jumps would become real waits
     with stalled(cluster, [3, 6, 9, 12], writer(cluster)) as calls:
         until(lambda: have_ended_later(cluster, calls), 10)
 
 
 def test_read_ends_although_most_of_its_data_fragments_hang(monkeypatch):
     monkeypatch.setattr(limits, "READ_HEDGE_S", 0.01)
-    clock = Clock()
-    is_behind = RequestsInProgress.is_behind
-    # On a busy machine, the real timer of a hedge expires before the clock has advanced.
-    monkeypatch.setattr(RequestsInProgress, "is_behind", lambda *given: bool(clock.now_s) and is_behind(*given))
-    with placed(PROFILES["coded"], DEVICES, now_s=clock) as cluster:
+    with placed(PROFILES["coded"], DEVICES, now_s=Clock()) as cluster:
         cluster.put(1, LENGTH)
         with stalled(cluster, cluster.homes(1)[:3], lambda _: cluster.read(1, LENGTH)) as calls:
             until(lambda: have_ended_later(cluster, calls), 10)
