@@ -13,9 +13,8 @@ from app.core import limits
 from app.core.checksums import CLIENT_ALGORITHMS, DIGEST_BYTES, composite, decode, digest, multipart_etag
 from app.core.encryption import FRAME_BYTES
 from app.core.errors import Corrupt
-from app.core.model import Checksum, ContentPage, Part, Version
+from app.core.model import UUID_SEQS, Checksum, ContentPage, Part, Version
 from app.core.partitions import created_ms_of
-from app.core.s3.versions import is_from_minio
 
 _MD5_ETAG: Final = re.compile(r"[0-9a-f]{32}")
 _WRITE_BEGINS_MS_MAX: Final = 60_000  # between the date of a request and the id of its content
@@ -55,7 +54,7 @@ def _is_own_md5(owner: Version | Part) -> bool:
     too."""
     is_replica = isinstance(owner, Version) and owner.attributes.replication.replica
     is_migrated = owner.modified_ms < created_ms_of(owner.ref_id) - _WRITE_BEGINS_MS_MAX
-    is_migrated |= isinstance(owner, Version) and is_from_minio(owner)
+    is_migrated |= isinstance(owner, Version) and owner.seq in UUID_SEQS
     is_large = has_several_chunks(owner.size, is_encrypted=False)
     return is_large and not (is_replica or is_migrated) and bool(_MD5_ETAG.fullmatch(owner.etag))
 

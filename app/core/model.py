@@ -45,6 +45,9 @@ class VersionRef(NamedTuple):
 
 
 NULL_VERSION_REF: VersionRef = VersionRef(0, NULL_VERSION)
+UUID_SEQS = range(2**44, 2**44 + 2**46 + 2**33)
+"""The numbers of versions that are shown with their UUID. They are above all counted numbers, and no store has dated a
+version so early. So replicas, backups and snapshots keep the id, and the copies of release 0.4.0 keep theirs."""
 
 
 @dataclass(frozen=True, slots=True)

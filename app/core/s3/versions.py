@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 from uuid import UUID
 
 from app.core.errors import S3Error
-from app.core.model import NULL_VERSION, NULL_VERSION_REF, Bucket, Version, VersionId, Versioning, VersionRef
+from app.core.model import NULL_VERSION, NULL_VERSION_REF, UUID_SEQS, Bucket, Version, VersionId, Versioning, VersionRef
 from app.core.s3 import xml
 from app.core.s3.lifecycle import VersionFacts
 from app.core.s3.xml import Writer
@@ -40,28 +40,20 @@ MINIO_IDS_CONFIG: Final = "minio-ids"
 reject a new field in the other one."""
 _UUID: Final = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}")
 """The version ids of MinIO, which objects keep when they move in. Stores find them by id alone: their number is 0."""
-_UUID_SEQS: Final = range(2**44, 2**44 + 2**46 + 2**33)
-"""The numbers of versions that are shown with their UUID. They are above all counted numbers, and no store has dated a
-version so early. So replicas, backups and snapshots keep the id, and the copies of release 0.4.0 keep theirs."""
 ANY_SEQ: Final = _SEQ_END
 """A scan behind this number begins with the newest version of its key."""
 
 
 def uuid_seq(made_ms: int) -> int:
     """The number of a version of MinIO, with room on both sides for versions of the same time."""
-    return _UUID_SEQS.start + 2**32 + (min(max(0, made_ms), 2**42) << 4)
-
-
-def is_from_minio(version: Version) -> bool:
-    """Whether it has the number of a version that was migrated with MinIO's id."""
-    return version.seq in _UUID_SEQS
+    return UUID_SEQS.start + 2**32 + (min(max(0, made_ms), 2**42) << 4)
 
 
 def version_text(version: Version) -> str:
     """The version id in requests and responses."""
     if version.version_id == NULL_VERSION:
         return NULL_VERSION_ID
-    if version.seq in _UUID_SEQS:
+    if version.seq in UUID_SEQS:
         return str(UUID(bytes=version.version_id))
     return urlsafe_b64encode(version.version_id + version.seq.to_bytes(8, "big")).decode("ascii")
 
@@ -70,7 +62,7 @@ def version_ref_text(ref: VersionRef) -> str:
     """As `version_text`, for a position."""
     if ref.version_id == NULL_VERSION:
         return NULL_VERSION_ID
-    if not ref.seq or ref.seq in _UUID_SEQS:
+    if not ref.seq or ref.seq in UUID_SEQS:
         return str(UUID(bytes=ref.version_id))
     return urlsafe_b64encode(ref.version_id + ref.seq.to_bytes(8, "big")).decode("ascii")
 
