@@ -116,7 +116,7 @@ class _Scenario:
         former.zapfs("backup", "follow", promoted.link.url)  # a change of the address
         self._primary, self._follower = promoted, former
         (kept,) = re.findall(r"locked-\w+-evidence", former.zapfs("admin", "bucket", "list"))
-        return lambda: client.get_object(Bucket=kept, Key="k", VersionId=version)["Body"].read()
+        return lambda: former.s3(self._root).get_object(Bucket=kept, Key="k", VersionId=version)["Body"].read()
 
     def _ledger(self, name: str) -> TimedLedger:
         self._primary.s3(self._root).create_bucket(Bucket=name)
