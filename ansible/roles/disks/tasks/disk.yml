@@ -19,10 +19,11 @@
 - name: Mount the file system
   when: disks_formatted.rc == 0 or not ansible_check_mode
   block:
-    - name: Read the file system UUID
+    # A disk that was prepared by hand can have this label and another type.
+    - name: Read the file system's UUID and type
       ansible.builtin.command:
-        argv: [blkid, --match-token, "LABEL=zapfs-{{ disks_item.key }}", --match-tag, UUID, --output, value]
-      register: disks_uuid
+        argv: [blkid, --match-token, "LABEL=zapfs-{{ disks_item.key }}", --match-tag, UUID, --match-tag, TYPE, --output, export]
+      register: disks_tags
       changed_when: false
       check_mode: false
 
@@ -37,7 +38,7 @@
       ansible.builtin.lineinfile:
         path: /etc/fstab
         regexp: "\\s/disks/{{ disks_item.key }}\\s"
-        line: "UUID={{ disks_uuid.stdout }} /disks/{{ disks_item.key }} xfs noatime,nofail 0 0"
+        line: "UUID={{ disks_tag.UUID }} /disks/{{ disks_item.key }} {{ disks_tag.TYPE }} noatime,nofail 0 0"
         create: true
         mode: "0644"
 
