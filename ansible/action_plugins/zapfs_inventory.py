@@ -16,6 +16,18 @@ from ansible.plugins.action import ActionBase
 CLUSTER: Final = ("managers", "file_hosts", "gateways")
 CLUSTER_HOSTS: Final = (*CLUSTER, "database", "balancers")
 GROUPS: Final = (*CLUSTER_HOSTS, "servers")
+NODE_VARIABLES: Final = frozenset(
+    f"zapfs_{name}"
+    for names in (
+        ("address", "zone", "disks", "devices", "packages", "secrets_file", "shared_settings"),
+        ("balancer_port", "virtual_address", "virtual_interface", "firewall", "clients", "admins"),
+        ("tls", "tls_certificate", "tls_key", "tls_names"),
+    )
+    for name in names
+)
+"""Those that nodes.yml uses."""
+REGISTERED: Final = frozenset({"zapfs_cluster", "zapfs_found", "zapfs_made"})
+"""The results of earlier plays."""
 
 
 class InventoryError(Exception):
@@ -24,6 +36,9 @@ class InventoryError(Exception):
 
 class Inventory:
     """Hosts of each group, with their variables."""
+
+    groups: tuple[str, ...] = GROUPS
+    cluster_groups: tuple[str, ...] = CLUSTER_HOSTS
 
     def __init__(self, groups: Mapping[str, list[str]], hostvars: Mapping[str, Mapping[str, Any]]) -> None:
         self._groups = groups
@@ -53,6 +68,10 @@ class Inventory:
         self._check_names(known)
         cluster = self.hosts(*CLUSTER)
         if not cluster and not self.hosts("servers"):
+            if self.hosts("nodes"):
+                raise InventoryError(
+                    "this playbook is for separate roles and servers. Run nodes.yml for the group nodes"
+                )
             raise InventoryError("no host has a role: use the groups managers, file_hosts and gateways, or servers")
         for host in self.hosts("servers"):
             if host in cluster:
@@ -64,10 +83,10 @@ class Inventory:
             self._check_cluster()
 
     def _check_names(self, known: frozenset[str]) -> None:
-        every = self.hosts(*GROUPS)
+        every = self.hosts(*self.groups)
         for group, hosts in self._groups.items():
-            near = difflib.get_close_matches(re.sub(r"\W", "_", group.lower()), GROUPS, n=1, cutoff=0.8)
-            if near and group not in GROUPS and not set(hosts) <= set(every):
+            near = difflib.get_close_matches(re.sub(r"\W", "_", group.lower()), self.groups, n=1, cutoff=0.8)
+            if near and group not in self.groups and not set(hosts) <= set(every):
                 raise InventoryError(f"there is no group {group}; did you mean {near[0]}?")
         for host in every:
             for name in self._hostvars[host]:
@@ -80,7 +99,7 @@ class Inventory:
     def _check_hosts(self) -> None:
         """Two names of one host would start each service twice."""
         owners: dict[str, str] = {}
-        for host in self.hosts(*GROUPS):
+        for host in self.hosts(*self.groups):
             for own in (self.address(host), _node_name(host)):
                 other = owners.setdefault(own, host)
                 if other != host:
@@ -113,6 +132,8 @@ class Inventory:
                 raise InventoryError(f"{host}: zapfs_devices must be under /disks, where ZapFS can write, not {device}")
 
     def _check_cluster_values(self, host: str) -> None:
+        if self.value(host, "zapfs_shared_settings"):
+            raise InventoryError(f"{host}: zapfs_shared_settings is for nodes.yml; use the settings of each role")
         redundancy = self.value(host, "zapfs_redundancy")
         if redundancy and not re.fullmatch(r" *[1-9]\d* *(\+ *[1-9]\d* *)?", str(redundancy)):
             raise InventoryError(
@@ -162,7 +183,9 @@ class Inventory:
 
     def _check_virtual_address(self) -> None:
         balancers = self.hosts("balancers")
-        given = {str(self.value(host, "zapfs_virtual_address") or "").strip() for host in self.hosts(*CLUSTER_HOSTS)}
+        given = {
+            str(self.value(host, "zapfs_virtual_address") or "").strip() for host in self.hosts(*self.cluster_groups)
+        }
         if given == {""}:
             return
         if len(given) > 1:
@@ -177,13 +200,13 @@ class Inventory:
             raise InventoryError(
                 f"zapfs_virtual_address needs at least 2 hosts in the group balancers, which has {len(balancers)}"
             )
-        for host in self.hosts(*GROUPS):
+        for host in self.hosts(*self.groups):
             if address in (self.address(host), self.value(host, "ansible_host")):
                 raise InventoryError(f"zapfs_virtual_address {address} belongs to {host}: choose an unused address")
 
     def virtual_address(self) -> str:
         """The address that the load balancers share, without a prefix length. It is empty if there is none."""
-        given = [self.value(host, "zapfs_virtual_address") for host in self.hosts(*CLUSTER_HOSTS)]
+        given = [self.value(host, "zapfs_virtual_address") for host in self.hosts(*self.cluster_groups)]
         text = str(next(iter(given), "") or "").strip()
         return text and str(ipaddress.IPv4Interface(text).ip)
 
@@ -205,6 +228,7 @@ class Inventory:
         """What the roles need to know of the whole."""
         entrances = self.hosts("balancers") or self.hosts("gateways")
         return {
+            "has_nodes": False,
             "address": self.address(host),
             "name": _node_name(host),
             "managers": [f"{self.address(manager)}:8050" for manager in self.hosts("managers")],
@@ -225,6 +249,52 @@ class Inventory:
             names |= {host, self.address(host), str(self.value(host, "ansible_host") or host)}
             names |= set(map(str, self.value(host, "zapfs_tls_names") or ()))
         return sorted(names)
+
+
+class NodeInventory(Inventory):
+    """An inventory for nodes.yml. In the others, a group named nodes has no meaning."""
+
+    groups = cluster_groups = ("nodes", "balancers")
+
+    def check(self, known: frozenset[str]) -> None:
+        self._check_names(known)
+        nodes = self.hosts("nodes")
+        if others := self.hosts(*CLUSTER, "database", "servers"):
+            raise InventoryError(f"{others[0]} has a separate role or is a server: run site.yml for this inventory")
+        if len(nodes) < 3:
+            raise InventoryError(f"a cluster needs at least 3 hosts in the group nodes, which has {len(nodes)}")
+        self._check_hosts()
+        self._check_virtual_address()
+        for host in nodes:
+            if _node_name(host) != host or len(host) > 40:
+                raise InventoryError(
+                    f"{host} cannot name a machine: use 1 to 40 lower-case letters, digits or inner hyphens, and put "
+                    "the address or domain name into ansible_host"
+                )
+            if not self.value(host, "zapfs_packages"):
+                raise InventoryError(f"{host}: set zapfs_packages to the directory with the Debian packages")
+        for name in ("zapfs_shared_settings", "zapfs_tls", "zapfs_tls_certificate", "zapfs_secrets_file"):
+            if any(self.value(host, name) != self.value(nodes[0], name) for host in self.hosts(*self.groups)):
+                raise InventoryError(f"{name} must be the same on all hosts: set it for the group all")
+
+    def _check_cluster_values(self, host: str) -> None:
+        for name in self._hostvars[host]:
+            if name.startswith("zapfs_") and name not in NODE_VARIABLES | REGISTERED:
+                raise InventoryError(
+                    f"{host}: nodes.yml does not use {name}. Put settings into zapfs_shared_settings, and use "
+                    "`zapfs admin` for the rest"
+                )
+        if not isinstance(self.value(host, "zapfs_shared_settings") or {}, Mapping):
+            raise InventoryError(f"{host}: zapfs_shared_settings must have the form {{region: eu-1}}")
+
+    def parts(self, host: str) -> dict[str, Any]:
+        nodes = self.hosts("nodes")
+        return super().parts(host) | {
+            "has_nodes": True,
+            "gateways": [{"name": node, "address": self.address(node)} for node in nodes],
+            "nodes": [self.address(node) for node in nodes],
+            "tls_names": self._tls_names(self.hosts(*self.groups)),
+        }
 
 
 def _check_quorum(count: int, what: str) -> None:
@@ -253,10 +323,11 @@ class ActionModule(ActionBase):  # type: ignore[misc]
         result: dict[str, Any] = super().run(tmp, variables)
         if "zapfs_cluster" in variables:  # an earlier play has looked
             return {**result, **variables["zapfs_cluster"]}
-        inventory = Inventory(variables["groups"], variables["hostvars"])
+        kind = NodeInventory if variables.get("zapfs_deploys_nodes") else Inventory
+        inventory = kind(variables["groups"], variables["hostvars"])
         try:
             inventory.check(frozenset(self._known()))
-            if variables["inventory_hostname"] in inventory.hosts(*GROUPS):
+            if variables["inventory_hostname"] in inventory.hosts(*inventory.groups):
                 result.update(inventory.parts(variables["inventory_hostname"]))
         except InventoryError as error:
             result.update(failed=True, msg=f"inventory: {error}")
@@ -266,4 +337,4 @@ class ActionModule(ActionBase):  # type: ignore[misc]
         """The variables that have a default, in the one table of them."""
         table = Path(__file__).parents[1] / "roles/zapfs/defaults/main.yml"
         yield from self._loader.load_from_file(str(table))
-        yield from ("zapfs_cluster", "zapfs_found", "zapfs_made")  # what earlier plays have registered
+        yield from REGISTERED

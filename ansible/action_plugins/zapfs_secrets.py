@@ -7,7 +7,7 @@ import base64
 import os
 import secrets
 import string
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from ipaddress import ip_address
 from pathlib import Path
@@ -81,6 +81,16 @@ def completed(known: Mapping[str, str]) -> dict[str, str]:
     return {**known, **{name: make() for name, make in SECRETS.items() if not known.get(name)}, **new_cluster}
 
 
+def with_found(known: Mapping[str, str], master_keys: Sequence[str], root: Sequence[str]) -> dict[str, str]:
+    """Return `known` with the secrets that `zapfs node` has generated. `root`: its credentials, or nothing.
+
+    No secret is replaced, because the file may have its only copy. Older backups need the earlier master keys.
+    """
+    keys = dict.fromkeys([*master_keys, *known.get("zapfs_iam_master_key", "").split()])
+    credentials = dict(zip(("zapfs_root_access_key", "zapfs_root_secret_key"), root, strict=False))
+    return {**credentials, **known, "zapfs_iam_master_key": "\n".join(keys)}
+
+
 def certificates(known: Mapping[str, str], names: list[str], now: datetime) -> dict[str, str]:
     """What is missing in `known`, as PEM: an authority, and a certificate of it that is valid for exactly `names`."""
     made: dict[str, str] = {}
@@ -151,12 +161,12 @@ _Dumper.add_representer(
 
 class ActionModule(ActionBase):  # type: ignore[misc]
     """Maintains the secrets file. Usage: `zapfs_secrets: {path: FILE, tls_names: [NAME], rotation: STEP}`. Check mode
-    writes nothing.
+    writes nothing. With `master_keys` and `root`, it records these and generates no secrets of a cluster.
 
     With names, the file also gets a certificate for them and its authority; zapfs_ca.pem beside it is for clients.
     """
 
-    _VALID_ARGS = frozenset({"path", "tls_names", "rotation"})
+    _VALID_ARGS = frozenset({"path", "tls_names", "rotation", "master_keys", "root"})
 
     def run(self, tmp: str | None = None, task_vars: dict[str, Any] | None = None) -> dict[str, Any]:
         result: dict[str, Any] = super().run(tmp, task_vars)
@@ -164,7 +174,10 @@ class ActionModule(ActionBase):  # type: ignore[misc]
         names = self._task.args.get("tls_names") or []
         found = self._loader.load_from_file(str(path)) if path.exists() else None
         known = {str(name): str(value) for name, value in (found or {}).items()}  # without tags of ansible
-        wanted = rotated(completed(known), self._task.args.get("rotation", ""))
+        if "master_keys" in self._task.args:
+            wanted = with_found(known, *(list(map(str, self._task.args[name])) for name in ("master_keys", "root")))
+        else:
+            wanted = rotated(completed(known), self._task.args.get("rotation", ""))
         if names:
             wanted |= certificates(known, names, datetime.now(UTC))
         vault = self._loader._vault

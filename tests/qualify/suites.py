@@ -186,6 +186,7 @@ def default_suites(s3_tests: str) -> list[Suite]:
         "rollout/debian_package",
         "rollout/distribution_upgrade",
         "rollout/installation",
+        "rollout/node_playbook",
         "rollout/package",
         "rollout/publish",
         "rollout/server_package",

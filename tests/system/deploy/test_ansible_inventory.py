@@ -1,6 +1,5 @@
 """Mistakes in an inventory are named in one line, before anything is changed."""
 
-import importlib.util
 import itertools
 import json
 import subprocess
@@ -9,25 +8,9 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
-import yaml
 from cryptography import x509
 
-from tests.support.server import ROOT
-
-PLAYBOOKS = ROOT / "ansible"
-
-
-def plugin(name):
-    """Plugins are stored where ansible looks for them, which is no package."""
-    spec = importlib.util.spec_from_file_location(name, PLAYBOOKS / "action_plugins" / f"{name}.py")
-    module = importlib.util.module_from_spec(spec)
-    spec.loader.exec_module(module)
-    return module
-
-
-inventories = plugin("zapfs_inventory")
-secrets = plugin("zapfs_secrets")
-KNOWN = frozenset(yaml.safe_load((PLAYBOOKS / "roles/zapfs/defaults/main.yml").read_text()))
+from tests.system.deploy.ansible_plugins import KNOWN, PLAYBOOKS, inventories, secrets
 
 
 def inventory(groups, **variables):

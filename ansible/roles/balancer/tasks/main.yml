@@ -13,11 +13,11 @@
     mode: "0600"
   no_log: true
   notify: Reload HAProxy
-  when: zapfs_tls | bool and balancer_known
+  when: zapfs_tls | bool and balancer_known and not zapfs_cluster.has_nodes
 
 - name: Write the HAProxy configuration
   ansible.builtin.template:
-    src: haproxy.cfg
+    src: "{{ 'haproxy-nodes.cfg' if zapfs_cluster.has_nodes else 'haproxy.cfg' }}"
     dest: /etc/haproxy/haproxy.cfg
     mode: "0644"
     validate: haproxy -c -f %s

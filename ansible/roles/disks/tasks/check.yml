@@ -11,7 +11,7 @@
     msg: "{{ inventory_hostname }} needs zapfs_disks or zapfs_devices; blank disks on this host: {{ disks_blank }}"
   when:
     - zapfs_disks | length + zapfs_devices | length == 0
-    - "'file_hosts' in group_names"
+    - "'file_hosts' in group_names or zapfs_cluster.has_nodes"
 
 - name: Inspect disks that have no ZapFS file system yet
   ansible.builtin.shell:

@@ -22,4 +22,4 @@
     group: zapfs
     mode: "0700"
   loop: "{{ zapfs_devices }}"
-  when: common_in_use.stat.exists or not ansible_check_mode
+  when: not ansible_check_mode or common_in_use.stat.exists

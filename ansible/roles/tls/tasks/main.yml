@@ -13,4 +13,4 @@
   no_log: true
   when:
     - tls_here
-    - common_in_use.stat.exists or not ansible_check_mode
+    - not ansible_check_mode or common_in_use.stat.exists

@@ -1,6 +1,6 @@
 ---
-# Load balancers terminate TLS for the gateways behind them.
-tls_here: "{{ zapfs_tls | bool and ('servers' in group_names or zapfs_cluster.balancers | length == 0) }}"
+# Load balancers terminate TLS for the gateways behind them. Nodes get the certificate from `zapfs node configure`.
+tls_here: "{{ zapfs_tls | bool and not zapfs_cluster.has_nodes and ('servers' in group_names or zapfs_cluster.balancers | length == 0) }}"
 tls_settings: "{{ tls_files if tls_here else {} }}"
 tls_files:
   tls_certificates: [/etc/zapfs/tls/certificate.pem]

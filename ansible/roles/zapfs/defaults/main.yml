@@ -1,5 +1,6 @@
 ---
 # All variables of the playbooks, with their defaults. Set them in the inventory. Unknown names are rejected.
+# docs/reference/ansible.md lists those that nodes.yml uses.
 
 # --- hosts
 # IPv4 address on the cluster network. Defaults to ansible_host if that is an IPv4 address.
@@ -72,6 +73,8 @@ zapfs_gateway_settings: {}
 zapfs_server_settings: {}
 # Applies only to a database with three or five members.
 zapfs_database_settings: {}
+# Only for nodes.yml, which uses none of the five above: the shared settings of docs/reference/nodes.md.
+zapfs_shared_settings: {}
 
 # --- buckets, users and policies (docs/reference/declared-state.md)
 # A TOML file on the control node, which site.yml applies to the cluster and to each standalone server.
