@@ -12,7 +12,6 @@
     dest: /etc/haproxy/zapfs.pem
     mode: "0600"
   no_log: true
-  notify: Reload HAProxy
   when: zapfs_tls | bool and balancer_known and not zapfs_cluster.has_nodes
 
 - name: Write the HAProxy configuration
@@ -21,7 +20,6 @@
     dest: /etc/haproxy/haproxy.cfg
     mode: "0644"
     validate: haproxy -c -f %s
-  notify: Reload HAProxy
   when: balancer_known
 
 - name: Start HAProxy
@@ -32,4 +30,10 @@
   when: balancer_known
 
 - name: Load a changed configuration before keepalived checks it
-  ansible.builtin.meta: flush_handlers
+  ansible.builtin.include_role:
+    name: common
+    tasks_from: reload
+  vars:
+    common_service: haproxy
+    common_files: [/etc/haproxy/haproxy.cfg, /etc/haproxy/zapfs.pem]
+  when: balancer_known

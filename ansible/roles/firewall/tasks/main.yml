@@ -14,7 +14,6 @@
     dest: "{{ firewall_files[item] }}"
     mode: "0644"
   loop: "{{ firewall_files | list }}"
-  notify: Load the rules
   when: zapfs_firewall | bool
 
 - name: Check for rules from an earlier run
@@ -31,4 +30,10 @@
   when: firewall_unit.stat.exists
 
 - name: Load changed rules now
-  ansible.builtin.meta: flush_handlers
+  ansible.builtin.include_role:
+    name: common
+    tasks_from: reload
+  vars:
+    common_service: zapfs-firewall
+    common_files: "{{ firewall_files.values() | list }}"
+  when: firewall_unit.stat.exists

@@ -37,13 +37,15 @@
         src: keepalived.conf
         dest: "{{ virtual_address_file }}"
         mode: "0644"
-      register: virtual_address_settings
 
     # Running load balancers must send their advertisements to a new one before it starts. Otherwise it claims the address.
-    - name: Reload keepalived where it runs # noqa: command-instead-of-module no-handler
-      ansible.builtin.command: systemctl try-reload-or-restart keepalived
-      changed_when: true
-      when: virtual_address_settings is changed
+    - name: Reload keepalived where it runs
+      ansible.builtin.include_role:
+        name: common
+        tasks_from: reload
+      vars:
+        common_service: keepalived
+        common_files: ["{{ virtual_address_file }}"]
 
     - name: Start keepalived
       ansible.builtin.systemd_service:

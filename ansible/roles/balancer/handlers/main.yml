@@ -1,5 +1,0 @@
----
-- name: Reload HAProxy
-  ansible.builtin.systemd_service:
-    name: haproxy
-    state: reloaded
