@@ -1,6 +1,6 @@
 ---
 # Deploys a cluster of `zapfs node` from the groups nodes and balancers. Run it again to add machines and disks, to
-# change settings, or to upgrade. With -e lost=NAME, the host NAME takes the place of the lost machine of that name.
+# change settings, or to upgrade. With -e lost=NAME,..., these hosts take the places of the lost machines.
 - name: Inventory
   hosts: localhost
   connection: local
@@ -57,6 +57,17 @@
   gather_facts: false
   roles:
     - role: virtual_address
+
+# Last, so that a failed disk does not keep the load balancers from being updated.
+- name: New disks
+  hosts: nodes
+  become: true
+  gather_facts: false
+  tasks:
+    - name: Add the new disks
+      ansible.builtin.include_role:
+        name: node
+        tasks_from: add_disks
 
 - name: Result
   hosts: nodes[0]

@@ -26,6 +26,7 @@ NODE_VARIABLES: Final = frozenset(
     for name in names
 )
 """Those that nodes.yml uses."""
+NODE_PORTS: Final = (8050, 8051, 8060, 8081, 8082, 8085, 8086, *range(8306, 8311), 8443)
 REGISTERED: Final = frozenset({"zapfs_cluster", "zapfs_found", "zapfs_made"})
 """The results of earlier plays."""
 
@@ -284,8 +285,17 @@ class NodeInventory(Inventory):
                     f"{host}: nodes.yml does not use {name}. Put settings into zapfs_shared_settings, and use "
                     "`zapfs admin` for the rest"
                 )
-        if not isinstance(self.value(host, "zapfs_shared_settings") or {}, Mapping):
+        settings = self.value(host, "zapfs_shared_settings") or {}
+        if not isinstance(settings, Mapping):
             raise InventoryError(f"{host}: zapfs_shared_settings must have the form {{region: eu-1}}")
+        for name in ("s3_bind", "tls_listeners", "tls_certificates", "tls_keys"):
+            if name in settings:
+                raise InventoryError(
+                    f"remove {name} from zapfs_shared_settings, because the firewall and the load balancers depend on "
+                    "it. Use zapfs_balancer_port, zapfs_tls and zapfs_tls_certificate"
+                )
+        if (port := self.value(host, "zapfs_balancer_port")) and str(port).strip() in map(str, NODE_PORTS):
+            raise InventoryError(f"{host}: ZapFS uses port {port}; choose another zapfs_balancer_port")
 
     def parts(self, host: str) -> dict[str, Any]:
         nodes = self.hosts("nodes")

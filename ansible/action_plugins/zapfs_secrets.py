@@ -85,8 +85,12 @@ def with_found(known: Mapping[str, str], master_keys: Sequence[str], root: Seque
     """Return `known` with the secrets that `zapfs node` has generated. `root`: its credentials, or nothing.
 
     No secret is replaced, because the file may have its only copy. Older backups need the earlier master keys.
+    Raises ValueError.
     """
-    keys = dict.fromkeys([*master_keys, *known.get("zapfs_iam_master_key", "").split()])
+    stored = known.get("zapfs_iam_master_key", "").split()
+    if stored and not set(stored) & set(master_keys):
+        raise ValueError("it has the secrets of another cluster. Set zapfs_secrets_file to another file")
+    keys = dict.fromkeys([*master_keys, *stored])
     credentials = dict(zip(("zapfs_root_access_key", "zapfs_root_secret_key"), root, strict=False))
     return {**credentials, **known, "zapfs_iam_master_key": "\n".join(keys)}
 
@@ -170,7 +174,12 @@ class ActionModule(ActionBase):  # type: ignore[misc]
 
     def run(self, tmp: str | None = None, task_vars: dict[str, Any] | None = None) -> dict[str, Any]:
         result: dict[str, Any] = super().run(tmp, task_vars)
-        path = Path(self._task.args["path"])
+        try:
+            return result | self._update(Path(self._task.args["path"]))
+        except (OSError, ValueError) as error:
+            return result | {"failed": True, "msg": str(error)}
+
+    def _update(self, path: Path) -> dict[str, Any]:
         names = self._task.args.get("tls_names") or []
         found = self._loader.load_from_file(str(path)) if path.exists() else None
         known = {str(name): str(value) for name, value in (found or {}).items()}  # without tags of ansible
@@ -181,15 +190,14 @@ class ActionModule(ActionBase):  # type: ignore[misc]
         if names:
             wanted |= certificates(known, names, datetime.now(UTC))
         vault = self._loader._vault
-        result.update(changed=wanted != known, path=str(path), encrypted=bool(vault.secrets))
-        if self._task.check_mode or wanted == known:
-            return result
-        text = _HEAD + yaml.dump(wanted, Dumper=_Dumper, width=1000)
-        _write(path, vault.encrypt(text) if vault.secrets else text.encode(), 0o600)
-        if names:
-            authority = wanted["zapfs_authority_certificate"]
-            _write(path.with_name("zapfs_ca.pem"), authority.encode(), 0o644)
-        return result
+        authority = path.with_name("zapfs_ca.pem")
+        if not self._task.check_mode:
+            if wanted != known:
+                text = _HEAD + yaml.dump(wanted, Dumper=_Dumper, width=1000)
+                _write(path, vault.encrypt(text) if vault.secrets else text.encode(), 0o600)
+            if names and (wanted != known or not authority.exists()):
+                _write(authority, wanted["zapfs_authority_certificate"].encode(), 0o644)
+        return {"changed": wanted != known, "path": str(path), "encrypted": bool(vault.secrets)}
 
 
 def _write(path: Path, content: bytes, mode: int) -> None:

@@ -12,6 +12,7 @@ from tests.rollout.cluster import VIRTUAL_ADDRESS, running_load
 from tests.rollout.engine import until
 from tests.rollout.hosts import Host, Run, call
 from tests.rollout.playbooks import PLAYBOOKS, Inventory, Played
+from tests.support.cluster.node_machines import guide_script
 
 pytestmark = pytest.mark.timeout(7200)
 ENDPOINT = f"https://{VIRTUAL_ADDRESS}"
@@ -104,6 +105,14 @@ def test_the_firewall_admits_clients_only_to_s3(site: Site) -> None:
 
 def test_a_second_run_changes_nothing(site: Site) -> None:
     assert site.play().changes == []
+
+
+def test_a_certificate_that_was_published_by_hand_stays(site: Site) -> None:
+    host = site.hosts["a"]
+    publish = "zapfs node configure --set tls_certificates={} --set tls_keys={}"
+    host.ssh(guide_script("certificate") + publish.format("/etc/zapfs/tls/s3.crt", "/etc/zapfs/tls/s3.key"))
+    assert site.play().changes == []
+    host.ssh(publish.format("/etc/zapfs/tls/certificate.pem", "/etc/zapfs/tls/key.pem"))
 
 
 def test_no_cluster_is_founded_while_the_first_machine_is_off_or_new(site: Site) -> None:

@@ -40,3 +40,12 @@
 
     - name: Compare the inventory with the cluster
       ansible.builtin.include_tasks: plan.yml
+
+    - name: Fail if a new firewall could lock out a load balancer
+      ansible.builtin.fail:
+        msg: >-
+          this cluster was installed without the playbook's firewall, which would block its load balancers and administrators.
+          List their networks in zapfs_admins, or set zapfs_firewall to false
+      when:
+        - zapfs_firewall | bool and zapfs_admins | length == 0
+        - not node_plan.founds and 'firewall' not in node_facts[node_plan.leader]

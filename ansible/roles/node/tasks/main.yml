@@ -27,8 +27,10 @@
 
 - name: Restart the machines that have a new release, one at a time
   ansible.builtin.command:
-    argv: "{{ ['zapfs', 'admin', 'node', 'restart', '--wait'] + node_plan.outdated + ['--allow-downtime'] * node_plan.is_incomplete }}"
-  when: inventory_hostname == node_plan.leader and node_plan.outdated | length > 0
+    # The command would wait for ever for a machine that cannot restart. Its output says why.
+    argv: "{{ ['timeout', (30 * groups.nodes | length) ~ 'm', 'zapfs', 'admin', 'node', 'restart', '--wait'] + item + node_downtime }}"
+  loop: "{{ node_plan.restarts }}"
+  when: inventory_hostname == node_plan.leader
   changed_when: true
 
 # Before the joins, so that a new cluster restarts only its first machine.
@@ -41,11 +43,3 @@
   loop: "{{ node_plan.joining }}"
   loop_control:
     loop_var: node_joiner
-
-- name: Add new disks
-  ansible.builtin.command:
-    argv: "{{ ['zapfs', 'node', 'add-disk'] + node_devices }}"
-  register: node_added
-  throttle: 1
-  changed_when: "'is now device' in node_added.stdout"
-  when: "'member' in node_found.stdout_lines"

@@ -11,4 +11,4 @@
   vars:
     node_summary:
       - "S3: {{ zapfs_urls | join(' ') }}"
-      - "The root credentials and the master key are in {{ zapfs_secrets_file }}. Encrypt it with ansible-vault, and keep a copy elsewhere."
+      - "{{ zapfs_secrets_file }} has {{ 'the root credentials and ' if zapfs_root_access_key }}the master key. Encrypt it, and keep a copy elsewhere."

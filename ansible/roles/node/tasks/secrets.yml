@@ -4,18 +4,24 @@
   register: node_shared
   changed_when: false
 
-- name: Fail if the inventory would lock clients out
+- name: Fail if the load balancers would not speak TLS
   ansible.builtin.fail:
-    msg: >-
-      {{ 'the cluster has a certificate that was not made from ' ~ zapfs_secrets_file ~ '. Restore that file, or set zapfs_tls_certificate and zapfs_tls_key'
-      if zapfs_tls | bool else
-      'the cluster serves HTTPS. Set zapfs_tls to true, or first run `zapfs node configure --unset tls_certificates`' }}
-  when:
-    - node_shared.stdout is search('(?m)^tls_certificates =')
-    - not (zapfs_tls | bool and (zapfs_tls_certificate or zapfs_vault.zapfs_authority_key is defined))
+    msg: the cluster serves HTTPS. Set zapfs_tls to true, or first run `zapfs node configure --unset tls_certificates`
+  when: node_shared.stdout is search('(?m)^tls_certificates =') and not zapfs_tls | bool
 
-- name: Read the master key
-  ansible.builtin.command: cat {{ node_directory }}/master.key
+- name: Check whether the cluster has a generated certificate
+  ansible.builtin.command:
+    cmd: openssl verify -no_check_time -no-CApath -no-CAstore -CAfile /dev/stdin {{ node_directory }}/shared/tls_certificates-1
+    stdin: "{{ zapfs_vault.zapfs_authority_certificate | default('none') }}"
+  register: node_issued
+  changed_when: false
+  failed_when: false
+  when: node_shared.stdout is search('(?m)^tls_certificates =')
+
+- name: Read the master keys
+  ansible.builtin.shell:
+    cmd: cat master.key && if [ -e retired-master.key ]; then cat retired-master.key; fi
+    chdir: "{{ node_directory }}"
   register: node_master_key
   changed_when: false
   no_log: true
@@ -33,8 +39,15 @@
     path: "{{ zapfs_secrets_file }}"
     master_keys: "{{ node_master_key.stdout_lines }}"
     root: "{{ node_root.stdout_lines if node_root.start else [] }}"
-    tls_names: "{{ zapfs_cluster.tls_names if zapfs_tls | bool and not zapfs_tls_certificate else [] }}"
+    tls_names: "{{ zapfs_cluster.tls_names if node_has_certificate and not zapfs_tls_certificate else [] }}"
+  register: node_saved
+  failed_when: false
   no_log: true
+
+- name: Fail if they are not saved
+  ansible.builtin.fail:
+    msg: "{{ zapfs_secrets_file }}: {{ node_saved.msg | default('cannot be written') }}"
+  when: node_saved.path is not defined
 
 - name: Delete the machine's copy of the root credentials
   ansible.builtin.file:
