@@ -67,8 +67,9 @@ class Contents:
         s3 = server.client()
         if not self._states:
             self._prepare(server, s3)
+        key_id = self._add_key_and_tier(server, state)
         self._add_identities(server, state)
-        self._add_objects(server, s3, state)
+        self._add_objects(s3, state, key_id)
         self._add_bucket(server, s3, state)
         if self._states:
             self._change(server, s3, self._states[-1])
@@ -151,6 +152,8 @@ class Contents:
         call(server, "POST", "iam/groups", name=state, external=[f"ldap:groups=cn={state},dc=example"])
         user = call(server, "POST", "iam/users", username=state, tags={"state": state})
         iam = client_of(server.endpoint, server.credentials, "iam")
+        # A gateway forwards admin requests to the managers, and learns of their changes a moment later, in order.
+        wait_until(lambda: state in [each["UserName"] for each in iam.list_users()["Users"]])
         iam.attach_group_policy(GroupName=state, PolicyArn=policy["arn"])
         iam.add_user_to_group(GroupName=state, UserName=state)
         listing = _policy(Action="s3:ListBucket", Resource="*", Condition={"StringLike": {"s3:prefix": f"{state}/*"}})
@@ -169,8 +172,8 @@ class Contents:
         )
         call(server, "POST", "health/silence", code="backup_outdated", subject=state, reason="a test")
 
-    def _add_objects(self, server: Server, s3: Any, state: str) -> None:
-        key_id = call(server, "POST", "kms/keys", alias=f"alias/{state}")["key_id"]
+    def _add_key_and_tier(self, server: Server, state: str) -> str:
+        key_id: str = call(server, "POST", "kms/keys", alias=f"alias/{state}")["key_id"]
         keys, tier = self._remote.credentials, f"TIER_{state.upper()}"
         call(
             server,
@@ -182,6 +185,10 @@ class Contents:
             secret_key=keys.secret_key,
         )
         call(server, "POST", "tiers", storage_class=tier, remote=state, bucket="tier", prefix=f"{state}/")
+        return key_id
+
+    def _add_objects(self, s3: Any, state: str, key_id: str) -> None:
+        tier = f"TIER_{state.upper()}"
         for name, (size, options) in {
             "empty": (0, {}),
             "inline": (100, {"Metadata": {"state": state}, "Tagging": "a=b", "ContentType": "text/plain"}),
