@@ -25,7 +25,7 @@ SUBJECTS = {
 }
 """An action belongs to the first subject that its name contains."""
 NOTES = (
-    "GetAccessKeyLastUsed returns the key's owner and its last use on the responding node. ListAccountAliases and "
+    "GetAccessKeyLastUsed returns the key's owner and its last use on any node. ListAccountAliases and "
     "ListInstanceProfilesForRole always return an empty list."
 )
 
