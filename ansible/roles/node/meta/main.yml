@@ -1,3 +1,3 @@
 ---
 dependencies:
-  - role: zapfs
+  - role: tls

@@ -1,12 +1,14 @@
 ---
 # The files are only the input of the last task, which finds out whether the cluster changes.
-- name: Write the certificate
-  ansible.builtin.include_role:
-    name: tls
-    apply:
-      changed_when: false
-  vars:
-    tls_here: "{{ node_has_certificate }}"
+- name: Write the certificate and its key
+  ansible.builtin.copy:
+    content: "{{ tls_key if item == 'key' else tls_certificate }}"
+    dest: /etc/zapfs/tls/{{ item }}.pem
+    mode: "0600"
+  loop: [key, certificate]
+  no_log: true
+  changed_when: false
+  when: node_has_certificate
 
 - name: Write the settings
   ansible.builtin.template:
