@@ -122,7 +122,9 @@ def test_no_cluster_is_founded_while_the_first_machine_is_off_or_new(site: Site)
     site.run.wait([site.hosts["b"], site.hosts["c"]])
     site.verify()
     played = site.play(check=False)
-    assert (played.code, played.changes) == (4, []), played.text
+    assert played.code != 0
+    assert "[a]: UNREACHABLE" in played.text
+    assert played.changes == []
 
     [site.hosts["a"]] = site.boot(1)
     played = site.play(check=False)
