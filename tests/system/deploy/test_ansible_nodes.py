@@ -27,7 +27,7 @@ def plan(facts, listed, *lost):
 
 
 def inventory(groups=None, **variables):
-    """`variables`: those of the first host."""
+    """Three nodes by default. `variables`: those of the first host."""
     groups = groups or {"nodes": list(ADDRESSES)}
     hosts = dict.fromkeys(host for each in groups.values() for host in each)
     found = {host: {"ansible_host": f"10.0.0.{at}", "zapfs_packages": "/debs"} for at, host in enumerate(hosts, 1)}

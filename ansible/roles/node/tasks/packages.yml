@@ -14,7 +14,8 @@
   ansible.builtin.shell:
     cmd: |
       for name in zapfs zapfs-node; do
-          test "$(dpkg-query --show --showformat='${db:Status-Status} ${Version}' $name)" = "installed $(dpkg-deb --field /var/cache/$name.deb Version)" || exit 1
+          test "$(dpkg-query --show --showformat='${db:Status-Status} ${Version}' $name)" = \
+              "installed $(dpkg-deb --field /var/cache/$name.deb Version)" || exit 1
       done
       cmp --silent <(dpkg-query --control-show zapfs md5sums) <(dpkg-deb --info /var/cache/zapfs.deb md5sums)
     executable: /bin/bash

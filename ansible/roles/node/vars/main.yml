@@ -1,6 +1,7 @@
 ---
 node_devices: "{{ zapfs_disks | map('regex_replace', '^(.*)$', '/disks/\\1/zapfs') + zapfs_devices }}"
-node_options: [--name, "{{ inventory_hostname }}", --address, "{{ zapfs_cluster.address }}", --zone, "{{ zapfs_zone }}", --devices, "{{ node_devices | join(',') }}"]
+node_options: [--name, "{{ inventory_hostname }}", --address, "{{ zapfs_cluster.address }}", --zone, "{{ zapfs_zone }}",
+               --devices, "{{ node_devices | join(',') }}"]
 node_facts: "{{ dict(groups.nodes | zip(groups.nodes | map('extract', hostvars, ['node_found', 'stdout_lines']))) }}"
 node_directory: /var/lib/zapfs/node
 node_credentials: "{{ node_directory }}/manager/secrets/root-credentials"
