@@ -30,6 +30,12 @@ class Clock:
         return self.now_s
 
 
+@pytest.fixture(autouse=True)
+def without_learned_times(monkeypatch):
+    """The clock's jumps would become ever longer real waits of the puts that are still in progress."""
+    monkeypatch.setattr(WriteTimes, "record_quorum", lambda *_: None)
+
+
 @pytest.fixture(params=PROFILES)
 def cluster(request, monkeypatch):
     monkeypatch.setattr(limits, "PUT_HANDOFF_S", 0.01)
@@ -100,7 +106,6 @@ def have_ended_later(cluster, calls):
 
 def test_write_that_needs_a_handoff_gets_one_beyond_the_budget(cluster, monkeypatch):
     monkeypatch.setattr(fragments.HedgeBudget, "try_spend", lambda *_: False)
-    monkeypatch.setattr(WriteTimes, "record_quorum", lambda *_: None)  # the clock's jumps would become real waits
     with stalled(cluster, [3, 6, 9, 12], writer(cluster)) as calls:
         until(lambda: have_ended_later(cluster, calls), 10)
 
