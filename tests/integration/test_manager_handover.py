@@ -19,7 +19,11 @@ def test_stopping_leader_hands_over_its_leadership(tmp_path):
             with suppress(StoreError):
                 return check(client.managers())
 
-        wait_until(lambda: seen(lambda status: len(status.nodes) == 2), describe=second.log_path.read_text)
+        def has_joined(status):
+            """A manager is listed after the first of the two steps of its join."""
+            return [bool(node.grpc_address and node.raft_address) for node in status.nodes] == [True, True]
+
+        wait_until(lambda: seen(has_joined), describe=second.log_path.read_text)
         assert cluster.leader() is first
         first.process.terminate()
         wait_until(lambda: seen(lambda status: status.leader == second.node_id), describe=first.log_path.read_text)
