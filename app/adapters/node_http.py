@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from app.adapters.certificate_trust import trust_only
 from app.adapters.client_tls import client_context, context_with
-from app.core.errors import Unavailable
+from app.core.errors import Unavailable, UntrustedCertificate
 from app.ports.nodes import HttpResponse, NodeAddress, Readable
 
 _CONNECT_SECONDS_MAX: Final = 5
@@ -21,6 +21,11 @@ def _context(address: NodeAddress) -> ssl.SSLContext:
     if address.certificate:
         return trust_only(address.certificate)
     return context_with(address.authorities) if address.authorities else client_context()
+
+
+def _verification_error(error: Exception) -> ssl.SSLCertVerificationError | None:
+    """urllib3 passes it as an argument of its own error."""
+    return next((each for each in (error, *error.args) if isinstance(each, ssl.SSLCertVerificationError)), None)
 
 
 class KeptConnections:
@@ -58,6 +63,11 @@ class KeptConnections:
                 timeout=urllib3.Timeout(connect=self._connect_s, read=self._silent_s),
             )
         except (urllib3.exceptions.HTTPError, OSError, ValueError) as error:
+            if refusal := _verification_error(error):
+                if not (address.certificate or address.authorities):
+                    self._pools.pop(address, None)  # so that the next request uses what the system trusts by then
+                text = f"the certificate of {address.url} is not trusted ({refusal.verify_message})"
+                raise UntrustedCertificate(text) from error
             raise Unavailable(f"{address.url} is unreachable: {type(error).__name__}: {error}") from error
         return response
 

@@ -289,6 +289,10 @@ class Overloaded(Unavailable):
     """A bounded queue of a working store is full. The only store error for which clients should slow down."""
 
 
+class UntrustedCertificate(Unavailable):
+    """A server responds, but its certificate cannot be verified. Waiting does not help."""
+
+
 class DestinationOutage(Unavailable):
     """A backup destination is unreachable or busy, or its response was cut off. It has not refused the request."""
 

@@ -1,6 +1,5 @@
 """Calls the other site at its S3 endpoint. TLS authenticates that site, and a bearer token this one."""
 
-import ssl
 from collections.abc import Callable
 from contextlib import closing
 from ipaddress import ip_address
@@ -11,7 +10,7 @@ from urllib3.exceptions import HTTPError
 
 from app.core.callbacks import always_zero
 from app.core.cluster.site import SiteAddress
-from app.core.errors import CommandRefused, Corrupt, Missing, Unavailable
+from app.core.errors import CommandRefused, Corrupt, Missing, Unavailable, UntrustedCertificate
 from app.core.foreign_text import inert
 from app.core.limits import MIB
 from app.core.site_changes import LINK_HEADER
@@ -112,6 +111,8 @@ class SiteLink:
                 content = response.read()
         except (HTTPError, OSError) as error:
             raise LinkFailed(f"the connection to {url} was lost: {inert(str(error))}") from error
+        except UntrustedCertificate as error:
+            raise LinkUntrusted(f"{error}; pass its CA with --site-ca-file") from error
         except Unavailable as error:
             raise _failure(url, error) from error
         if response.status != 200:
@@ -124,10 +125,6 @@ def _failure(url: str, error: Unavailable) -> LinkFailed:
     """The errors of urllib3 repeat the address, and name its own classes."""
     cause: BaseException | None = error
     while cause is not None:
-        found = next((each for each in (cause, *cause.args) if isinstance(each, ssl.SSLCertVerificationError)), None)
-        if found is not None:
-            text = f"the certificate of {url} is not trusted ({found.verify_message}); pass its CA with --site-ca-file"
-            return LinkUntrusted(text)
         if isinstance(cause, OSError):
             return LinkFailed(f"{url} is unreachable: {cause.strerror or cause}")
         cause = cause.__cause__ or cause.__context__

@@ -9,11 +9,23 @@ from itertools import islice
 from typing import Any, Final
 
 from app.core.backup_destination import BackupDestination
-from app.core.errors import Corrupt, DestinationOutage, DestinationRefusal, Full, Missing, Unavailable
+from app.core.errors import (
+    Corrupt,
+    DestinationOutage,
+    DestinationRefusal,
+    Full,
+    Missing,
+    Unavailable,
+    UntrustedCertificate,
+)
 from app.core.limits import BACKUPS_LISTED_MAX, MIB
 from app.ports.remotes import RemoteRefusal, RemoteStore
 
 _LISTING: Final = re.compile(rb"<List\w*(Result|Response)\b")
+_TRUST_ADVICE: Final = (
+    "for a private CA, copy its certificate to /usr/local/share/ca-certificates on every machine, "
+    "and run update-ca-certificates"
+)
 
 
 class BucketFiles:
@@ -97,6 +109,8 @@ class BucketFiles:
     def _translating_errors(self, path: str) -> Iterator[None]:
         try:
             yield
+        except UntrustedCertificate as error:
+            raise UntrustedCertificate(f"{error}; {_TRUST_ADVICE}") from error
         except Unavailable as error:
             raise DestinationOutage(str(error)) from error
         except RemoteRefusal as refusal:

@@ -26,7 +26,7 @@ from app.cli.output import print_error, print_line
 from app.config.recorded import recorded_settings, schedule_settings
 from app.config.settings import Settings
 from app.core.backup_destination import BackupDestination, parse_destination
-from app.core.errors import Corrupt, DestinationOutage, Missing, Unavailable
+from app.core.errors import Corrupt, DestinationOutage, Missing, Unavailable, UntrustedCertificate
 from app.core.limits import MIB
 from app.core.model import iso_time
 from app.core.typed_text import parse_time_ms
@@ -237,7 +237,8 @@ def _open_with_any_key(
     try:
         return file, _open(file, settings, offload, as_of_ms)
     except Unavailable as error:
-        if isinstance(error, DestinationOutage) or not (file.access_key and parse_destination(file.destination).url):
+        was_not_asked = isinstance(error, DestinationOutage | UntrustedCertificate)
+        if was_not_asked or not (file.access_key and parse_destination(file.destination).url):
             raise
         configured = settings.backup_access_key, settings.backup_secret_key
         if not all(configured) or configured == (file.access_key, file.secret_key):

@@ -4,8 +4,10 @@ from unittest.mock import Mock
 
 import pytest
 
+from app.backup.stores.bucket_files import BucketFiles
 from app.backup.stores.watchdog import WatchedFiles
-from app.core.errors import DestinationOutage, Full, Unavailable
+from app.core.backup_destination import parse_destination
+from app.core.errors import DestinationOutage, Full, Unavailable, UntrustedCertificate
 from app.runtime import outage_retries
 from app.runtime.outage_retries import OUTAGE_SECONDS_MAX, OutageRetries
 from app.runtime.transfer_activity import report_activity
@@ -63,3 +65,11 @@ def test_a_long_transfer_that_is_cut_off_is_retried_but_not_forever(pauses):
     with pytest.raises(DestinationOutage, match="gave up"):
         OutageRetries(is_known=True).call(transfer)
     assert len(attempts) == 2
+
+
+def test_an_untrusted_certificate_is_no_outage_and_has_a_next_step(pauses):
+    remote = Mock(call=Mock(side_effect=UntrustedCertificate("its certificate is not trusted")))
+    files = BucketFiles(remote, parse_destination("https://backup.example.com/backups"), Mock())
+    with pytest.raises(UntrustedCertificate, match=r"is not trusted; .* run update-ca-certificates"):
+        WatchedFiles(files, OutageRetries(is_known=True)).read("zapfs-backups.json")
+    assert not pauses

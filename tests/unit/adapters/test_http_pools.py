@@ -10,11 +10,13 @@ import pytest
 
 from app.adapters.http_pools import proxy_for
 from app.adapters.node_http import KeptConnections
-from app.core.errors import Unavailable
+from app.core.errors import Unavailable, UntrustedCertificate
 from app.core.limits import MIB
 from app.ports.nodes import NodeAddress
 from app.runtime.transfer_activity import on_activity
-from tests.support.certificates import Authority
+from tests.support.certificates import Authority, contexts
+
+__all__ = ["contexts"]
 
 
 @pytest.fixture(autouse=True)
@@ -94,7 +96,7 @@ def test_certificate_of_the_bucket_is_verified_through_the_proxy(monkeypatch, tm
         received = threads.submit(tunnel)
         assert (put("s3.invalid").status, received.result()) == (204, bytes(MIB))
         threads.submit(tunnel)
-        with pytest.raises(Unavailable, match="CERTIFICATE_VERIFY_FAILED"):
+        with pytest.raises(UntrustedCertificate, match=r"is not trusted \(Hostname mismatch"):
             put("other.invalid")
 
 
@@ -111,3 +113,19 @@ def test_proxy_gets_its_password_and_errors_do_not_show_it(monkeypatch):
     with pytest.raises(Unavailable, match="HTTPS_PROXY must") as invalid:
         KeptConnections(uses_proxy=True).send(address, "GET", "/", {})
     assert "hunter" not in f"{refused.value}{invalid.value}"
+
+
+@pytest.mark.usefixtures("contexts")
+def test_an_authority_that_is_installed_after_a_refusal_is_used_without_a_restart(monkeypatch, tmp_path):
+    authority, connections = Authority(tmp_path), KeptConnections(connect_s=30)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(*authority.write(tmp_path, "bucket", "127.0.0.1"))
+    plain = socket.create_server(("127.0.0.1", 0))
+    with context.wrap_socket(plain, server_side=True) as listener, ThreadPoolExecutor(1) as threads:
+        address = NodeAddress(f"https://127.0.0.1:{listener.getsockname()[1]}")
+        threads.submit(respond_once, listener, b"")
+        with pytest.raises(UntrustedCertificate, match=r"is not trusted \(unable to get local issuer"):
+            connections.send(address, "GET", "/", {})
+        monkeypatch.setenv("SSL_CERT_FILE", str(authority.path))
+        threads.submit(respond_once, listener, b"HTTP/1.1 204 OK\r\nConnection: close\r\n\r\n")
+        assert connections.send(address, "GET", "/", {}).status == 204
