@@ -6,6 +6,7 @@ standbys, applies their logs, and verifies them.
 Manual: docs/internals/standbys.md.
 """
 
+import math
 import os
 import signal
 import sys
@@ -16,6 +17,7 @@ from typing import Final
 
 from app.core.errors import StoreError
 from app.core.limits import (
+    BUSY_WAIT_FACTOR,
     COPY_BYTES_PER_SECOND,
     COPY_RETRY_SECONDS,
     COPY_STUCK_SECONDS_MAX,
@@ -48,6 +50,8 @@ class _Job:
         self._throttle = _new_throttle()
         self._spent = 0  # by the throttle, when it was last seen to change
         self._progressed_s = 0.0
+        self._writes: dict[int, int] = {}  # of the disks that the step waits for, when all were last seen to change
+        self._written_s = -math.inf
         self._resume_s = 0.0
 
     def poll(self) -> None:
@@ -56,7 +60,8 @@ class _Job:
             if self._call.is_ready:
                 self._finish(self._call)
             elif self._has_stalled():
-                reason = f"no progress in {COPY_STUCK_SECONDS_MAX:g} s, because a disk is very busy or does not respond"
+                idle_s = self._clock() - self._progressed_s
+                reason = f"no progress in {idle_s:.0f} s, because a disk is very busy or does not respond"
                 self._log.write("warning", "copy deferred", reason=reason)
                 self._abandon(self._call)
             else:
@@ -69,10 +74,16 @@ class _Job:
             self._call = self._thread.begin(self._task.step, self._throttle)
 
     def _has_stalled(self) -> bool:
+        """A successor would begin the pass over the logs again, so on a busy disk it might never end."""
+        now, writes = self._clock(), self._task.completed_writes()
         if self._throttle.spent != self._spent:
             self._spent = self._throttle.spent
-            self._progressed_s = self._clock()
-        return self._clock() - self._progressed_s >= COPY_STUCK_SECONDS_MAX
+            self._progressed_s = now
+        if writes and all(count != self._writes.get(disk) for disk, count in writes.items()):
+            self._writes = writes
+            self._written_s = now
+        is_busy = now - self._written_s < COPY_STUCK_SECONDS_MAX
+        return now - self._progressed_s >= COPY_STUCK_SECONDS_MAX * (BUSY_WAIT_FACTOR if is_busy else 1)
 
     def _finish(self, call: SideCall[None]) -> None:
         try:

@@ -33,6 +33,7 @@ from app.operations.database.state_files import CHECKED
 from app.operations.node.data_dir import DataDir
 from app.operations.options import NodeOptions
 from app.runtime.side_thread import map_concurrently
+from app.runtime.stalls import BlockCounters
 from app.runtime.tasks import Throttle
 from app.runtime.telemetry.log import Log
 
@@ -106,6 +107,8 @@ class StandbyUpkeep:
         self._own_files = Activity()
         self._watched: dict[int, tuple[Activity, ScrubSchedule]] = {}
         self._next_files: dict[int, float] = {}
+        self._counters: dict[int, BlockCounters] = {}
+        self._awaited: set[int] = set()
 
     def successor(self) -> "StandbyUpkeep":
         """An object that shares no state with this one, whose step may still be running. Accesses no disk."""
@@ -116,11 +119,15 @@ class StandbyUpkeep:
         if self._files is not None:
             self._files.close()
 
+    def completed_writes(self) -> dict[int, int]:
+        """The kernel's count for each standby that the step waits for. For any thread; accesses no disk."""
+        return {attempt: self._counters[attempt].read().writes for attempt in self._awaited.copy()}
+
     def step(self, throttle: Throttle) -> None:
         """One second's work, on all standbys at once. Raises OSError and StoreError when the disk of the database
         fails."""
         complete = [each for each in read_link(self._directory.database).standbys if each.phase == COMPLETE]
-        outcomes = map_concurrently(partial(self._maintain, throttle=throttle), complete)
+        outcomes = map_concurrently(partial(self._await, throttle=throttle), complete)
         for standby, outcome in zip(complete, outcomes, strict=True):
             problem = outcome.problem
             if outcome.is_last:
@@ -142,6 +149,15 @@ class StandbyUpkeep:
         if self._files is None:
             self._files = standbys.server_files(self._settings, SECRETS, ROOT)
         return self._files
+
+    def _await(self, standby: StandbyLink, throttle: Throttle) -> _Outcome:
+        if standby.attempt not in self._counters:
+            self._counters[standby.attempt] = BlockCounters.of(Path(standby.target))
+        self._awaited.add(standby.attempt)
+        try:
+            return self._maintain(standby, throttle)
+        finally:
+            self._awaited.discard(standby.attempt)
 
     def _maintain(self, standby: StandbyLink, throttle: Throttle) -> _Outcome:
         target = Path(standby.target)
@@ -221,6 +237,10 @@ class StandbyPlacement:
 
     def close(self) -> None:
         """No file stays open between steps."""
+
+    def completed_writes(self) -> dict[int, int]:
+        """None count: a creation that stalls is better continued on another disk, and resumes where it stopped."""
+        return {}
 
     def step(self, throttle: Throttle) -> None:
         """Create at most one standby. Raises OSError, StoreError."""

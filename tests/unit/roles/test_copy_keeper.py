@@ -1,6 +1,7 @@
 """Steps of the copy keeper that stall or fail, on the files of a real server."""
 
 import errno
+import itertools
 import json
 import threading
 from contextlib import contextmanager
@@ -11,9 +12,10 @@ import pytest
 
 from app.adapters.standby import files, seeding
 from app.adapters.standby.link import read_link
-from app.core.limits import COPY_RETRY_SECONDS, COPY_STUCK_SECONDS_MAX
+from app.core.limits import BUSY_WAIT_FACTOR, COPY_RETRY_SECONDS, COPY_STUCK_SECONDS_MAX
 from app.operations.database import standby_upkeep, standbys
 from app.operations.database.standby_upkeep import StandbyPlacement, StandbyUpkeep
+from app.runtime.stalls import BlockCounters, Completions
 from roles import copy_keeper
 from tests.support.stopped_server import Machine, contents
 from tests.support.waiting import wait_until
@@ -26,6 +28,18 @@ def machine(tmp_path, monkeypatch) -> Machine:
     made.start()
     assert made.standbys() == ["a", "b"]
     return made
+
+
+@pytest.fixture(autouse=True)
+def busy_disks(machine, monkeypatch) -> set[Path]:
+    """The standbys whose disks complete the writes of other processes; by default none."""
+    busy, writes = set(), itertools.count(1)
+
+    def counters_of(path):
+        return Mock(read=lambda: Completions(writes=next(writes) if path in busy else 0))
+
+    monkeypatch.setattr(BlockCounters, "of", counters_of)
+    return busy
 
 
 class Keeper:
@@ -91,6 +105,27 @@ def test_abandoned_upkeep_neither_disturbs_its_successor_nor_ends_a_standby(mach
     assert contents(machine.root) == before
     assert machine.standbys() == ["a", "b"]
     assert {len(threads) for threads in users.values()} == {1}
+
+
+@pytest.mark.parametrize(("busy", "periods"), [(0, 1), (1, 1), (2, BUSY_WAIT_FACTOR)])
+def test_upkeep_gets_more_time_while_every_disk_that_it_waits_for_is_writing(
+    machine, monkeypatch, busy_disks, busy, periods
+):
+    busy_disks.update(Path(each.target) for each in read_link(machine.directory.database).standbys[:busy])
+    keeper, waiting, released = Keeper(machine, StandbyUpkeep), [], threading.Event()
+    monkeypatch.setattr(standby_upkeep, "_apply_and_verify", lambda *_: waiting.append(1) or (released.wait() and ""))
+    keeper.job.poll()
+    call = keeper.job._call
+    try:
+        wait_until(lambda: len(waiting) == 2)
+        while keeper.job._call is call and keeper.now <= 2 * BUSY_WAIT_FACTOR * COPY_STUCK_SECONDS_MAX:
+            keeper.job.poll()
+            keeper.now += 1
+    finally:
+        released.set()
+        wait_until(lambda: call.is_ready and keeper.job._call.is_ready)
+        keeper.close()
+    assert keeper.now - 1 == periods * COPY_STUCK_SECONDS_MAX
 
 
 @pytest.mark.parametrize(
