@@ -8,17 +8,10 @@
     dest: /var/cache/zapfs.deb
     mode: "0644"
 
-# Two builds can have the same version.
 - name: Compare the package with the installed one
-  ansible.builtin.shell:
-    cmd: |
-      test "$(dpkg-query --show --showformat='${db:Status-Status} ${Version}' zapfs)" = "installed $(dpkg-deb --field /var/cache/zapfs.deb Version)" &&
-          cmp --silent <(dpkg-query --control-show zapfs md5sums) <(dpkg-deb --info /var/cache/zapfs.deb md5sums)
-    executable: /bin/bash
-  register: common_same
-  changed_when: false
-  failed_when: false
-  when: not ansible_check_mode
+  ansible.builtin.include_tasks: compare_packages.yml
+  vars:
+    common_compared: [zapfs]
 
 - name: Install the package
   when: common_same.rc | default(0) != 0
