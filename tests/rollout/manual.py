@@ -30,9 +30,11 @@ def shell_of(host: Host) -> Callable[[str], str]:
     return lambda script: host.ssh(f"bash --login -ec {shlex.quote(script)} 2>&1")
 
 
-def with_disk(script: str, host: Host, index: int) -> str:
-    """A step of the guide, for one of a host's disks. Labels get the host's name, because all share one kernel."""
-    return re.sub(r"zapfs-([a-z])\b", rf"{host.name}-\1", re.sub(r"/dev/sd[a-z]", host.disks[index], script))
+def with_disks(script: str, host: Host, first: int = 0) -> str:
+    """A step of the guide, for a host's disks from `first` on. Labels get the host's name, because all share one
+    kernel."""
+    disks = iter(host.disks[first:])
+    return re.sub(r"zapfs-([a-z]\b|\$name)", rf"{host.name}-\1", re.sub(r"/dev/sd[a-z]", lambda _: next(disks), script))
 
 
 class Reader:

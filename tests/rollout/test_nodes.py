@@ -17,7 +17,7 @@ import pytest
 from tests.rollout import debian, packages
 from tests.rollout.engine import DOCKER, Engine, until
 from tests.rollout.hosts import Host, Run
-from tests.rollout.manual import shell_of, with_disk
+from tests.rollout.manual import shell_of, with_disks
 from tests.support.cluster.node_machines import guide_script
 from tests.support.guide.chapters import Chapter
 
@@ -60,12 +60,12 @@ def is_serving(engine: Engine) -> bool:
 
 @pytest.fixture(scope="module", params=[debian.FRESH_12, debian.FRESH_13], ids=["debian-12", "debian-13"])
 def hosts(run: Run, request: pytest.FixtureRequest) -> Iterator[list[Host]]:
-    booted = run.boot(3, disks=1, system=request.param)
+    booted = run.boot(3, disks=4, system=request.param)
     for host in booted:
         install(host)
         host.download("install", "e2fsprogs")
         host.ssh("apt-get install --yes e2fsprogs")
-        host.ssh(f"set -e\n{with_disk(guide_script('disk'), host, 0)}")
+        Chapter("cluster.md").run("disk", lambda script, host=host: shell_of(host)(with_disks(script, host)))
     yield booted
     for host in booted:
         host.remove()

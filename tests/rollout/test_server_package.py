@@ -1,6 +1,5 @@
 """A single server on fresh hosts: from the Debian package, from an earlier release, and from a virtual environment."""
 
-import re
 import sys
 from collections.abc import Callable, Iterator
 
@@ -11,7 +10,7 @@ from tests.rollout import debian, packages
 from tests.rollout.cluster import wheelhouse
 from tests.rollout.engine import until
 from tests.rollout.hosts import Host, Run, call
-from tests.rollout.manual import Reader, blocks, shell_of, with_disk
+from tests.rollout.manual import Reader, blocks, shell_of, with_disks
 from tests.rollout.playbooks import Inventory
 from tests.support.cluster.node_machines import guide_script
 from tests.support.guide.chapters import Chapter
@@ -41,8 +40,7 @@ def test_guide_installs_a_server_with_disks_and_https_and_replaces_a_disk(run, b
     [host] = run.boot(1, disks=5, system=debian.FRESH_12)
     reader, shell, replacing = Reader(run, host, tmp_path), shell_of(host), Chapter("replace.md")
     reader.install_package()
-    for index, letter in enumerate("abcd"):
-        shell(with_disk(re.sub(r"(?<=[-/])a\b", letter, reader.chapter.steps["disk"].script), host, index))
+    reader.chapter.run("disk", lambda script: shell(with_disks(script, host)))
     for name in ("devices", "certificate", "https", "start", "environment"):
         reader.step(name)
     reader.sign_in()
@@ -60,7 +58,7 @@ def test_guide_installs_a_server_with_disks_and_https_and_replaces_a_disk(run, b
     wait_for("disk_down")
     # The old disk cannot be taken out, so the new one needs another label.
     shell(f"sed -i s/={host.name}-b/={host.name}-n/ /etc/fstab")
-    replacing.run("new-disk", lambda script: shell(with_disk(script.replace("zapfs-b", "zapfs-n"), host, 4)))
+    replacing.run("new-disk", lambda script: shell(with_disks(script.replace("zapfs-b", "zapfs-n"), host, 4)))
     replacing.run("server-replace", shell)
     wait_for("full (2+2)")
     host.stop()

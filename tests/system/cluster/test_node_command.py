@@ -85,7 +85,7 @@ def blob_bytes(machine):
 
 def test_readme_has_the_commands_of_the_manual():
     lines = [line.partition("#")[0].strip() for line in (ROOT / "README.md").read_text().splitlines()]
-    expected = [guide_script(step).strip() for step in ("init", "join", "join")]
+    expected = [guide_script(step).strip() for step in ("init", "join")]
     assert [line for line in lines if line.startswith("zapfs node ")] == expected
 
 

@@ -37,7 +37,8 @@ class Cluster:
         shell = self.shells[name] = MachineTerminal(machine.root, "--data-dir", f"{machine.root}/var/lib/zapfs/node")
         machine.directory = NodeDirectory(machine.root / "var/lib/zapfs/node")
         machine.config = machine.config.rename(machine.root / "etc/zapfs/node.toml")
-        shell.mount("a")
+        for letter in "abcd":
+            shell.mount(letter)
         machine.enrol(*shlex.split(shell.translate(script))[1:])
 
     def wait_announced(self, name, step):
@@ -158,7 +159,7 @@ def replace_machine(cluster, chapter):
 
 def add_disk(cluster, chapter):
     shell = cluster.shells["b"]
-    shell.mount("b")
+    shell.mount("e")
     chapter.run("cluster-add", shell)
 
 
