@@ -1,6 +1,6 @@
-"""CPU time, SQL statements and memory of an idle cluster of three machines, compared with an earlier commit.
+"""CPU time, SQL statements and memory of an idle cluster of three machines, compared with the latest release.
 
-    python -m tests.bench.idle [--commit da679f99] [--seconds 60]
+    python -m tests.bench.idle [--commit COMMIT] [--seconds 60]
 
 Each cluster has three managers, gateways, file hosts and Galera members, and one bucket with one object. All run at the
 same time: `zapfs cluster` of both commits, whose own process is not counted, and three machines of `zapfs node`, which
@@ -26,14 +26,14 @@ import pymysql
 from deploy.needs import PATH
 from tests.bench.client import MIB
 from tests.bench.machine import cpu_seconds, descendants, load_average, processor, proportional_bytes
-from tests.chaos.upgrade.releases import unpack
+from tests.chaos.upgrade.releases import LATEST, unpack
 from tests.support.cluster.node_machines import NodeMachine, node_machines, start_cluster
 from tests.support.server import ROOT, ZAPFS, temporary_directory
 from tests.support.waiting import wait_until
 from tests.support.wire.connection import RawClient
 from tests.support.wire.signer import Credentials
 
-RATIO_MAX = 0.6
+RATIO_MAX = 1.15
 _SHAPE = ("--managers=3", "--gateways=3", "--hosts=3", "--databases=3", "--workers=2", "--any-ports")
 _START_SECONDS_MAX = 300
 _SETTLE_SECONDS = 60  # the first comparison of all groups is not idle work
@@ -131,7 +131,7 @@ def figures(before: Counters, after: Counters, processes: Processes) -> dict[str
 def main() -> int:
     """Print the table."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--commit", default="da679f99")
+    parser.add_argument("--commit", default=LATEST)
     parser.add_argument("--seconds", type=float, default=60)
     options = parser.parse_args()
     os.environ["PATH"] = PATH

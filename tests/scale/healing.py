@@ -49,6 +49,7 @@ from tests.support.storage.hard_disks import BYTES_PER_S, HardDisks
 from tests.support.storage.memory_cluster import Reported, placed_name, placement_of
 
 RATE_PERCENT_MIN = 60
+CEILING_PERCENT_MIN = 75
 SEEKS_MAX = 0.2
 P99_RATIO_MAX = 2.0
 SPARE_DISKS = 4
@@ -69,7 +70,8 @@ class Result(NamedTuple):
 
     `rate`: percent of the sequential rate. `seeks`: of the busiest disk, for each fragment of one disk. `reads`:
     bytes read from all disks, in units of the data of one. `p99`: of clients, relative to undisturbed disks.
-    `ceiling`: the rate if the busiest disk never waited for the CPU."""
+    `ceiling`: the rate if the busiest disk never waited for the CPU. `floor`: the rate if that disk and the CPU never
+    worked at the same time."""
 
     rate: float
     seeks: float
@@ -77,6 +79,7 @@ class Result(NamedTuple):
     p99: float
     cpu_s: float
     ceiling: float
+    floor: float
 
 
 class Server:
@@ -206,8 +209,9 @@ class Server:
         size = fragments * (self.shape.fragment_kib + 4) * 1024
         p99 = _p99([disk.latencies for disk in disks]) / _p99([disk.undisturbed for disk in disks]) if clients else 0
         seeks, reads = max(disk.seeks for disk in disks), sum(disk.bytes_read for disk in disks)
-        ceiling = 100 * size / (max(disk.busy_s for disk in disks) or math.inf) / BYTES_PER_S
-        return Result(100 * size / seconds / BYTES_PER_S, seeks / fragments, reads / size, p99, cpu_s, ceiling)
+        busy_s = max(disk.busy_s for disk in disks) or math.inf
+        rate, ceiling, floor = (100 * size / each / BYTES_PER_S for each in (seconds, busy_s, busy_s + cpu_s))
+        return Result(rate, seeks / fragments, reads / size, p99, cpu_s, ceiling, floor)
 
 
 @contextmanager
@@ -266,20 +270,29 @@ def missed_counts(name: str, result: Result, shape: Shape) -> list[str]:
     return ["seeks"] * has_seeks + ["reads"] * (result.reads > reads_max)
 
 
+def missed_rates(result: Result) -> list[str]:
+    """One process does the work of five disks here, so a slow processor cannot reach RATE_PERCENT_MIN. The disks must
+    still be used efficiently, and nothing but them and the processor may be waited for."""
+    is_slow = result.rate < min(RATE_PERCENT_MIN, result.floor)
+    return ["rate"] * is_slow + ["ceiling"] * (result.ceiling < CEILING_PERCENT_MIN)
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     for field, default in Shape._field_defaults.items():
         parser.add_argument("--" + field.replace("_", "-"), type=int, default=default)
     shape = Shape(**vars(parser.parse_args()))
     all_missed = []
-    print(f"{shape}\ngoals: rate >= {RATE_PERCENT_MIN} %, seeks <= {SEEKS_MAX}, p99 <= {P99_RATIO_MAX} times")
-    print(f"{'':18}  rate %  ceiling %  seeks/fragment  disks read  p99 ratio   CPU s  missed")
+    rates = f"rate >= {RATE_PERCENT_MIN} % or the floor, ceiling >= {CEILING_PERCENT_MIN} %"
+    print(f"{shape}\ngoals: {rates}, seeks <= {SEEKS_MAX}, p99 <= {P99_RATIO_MAX} times")
+    print(f"{'':18}  rate %  floor %  ceiling %  seeks/fragment  disks read  p99 ratio   CPU s  missed")
     with tempfile.TemporaryDirectory() as root, ExitStack() as stack:
         for name, result in _all_phases(Server(Path(root), shape, stack, waits=True)):
             missed = missed_counts(name, result, shape) + ["p99"] * (result.p99 > P99_RATIO_MAX)
-            missed += ["rate"] * (name in ("scrub", "rebuild", "read back") and result.rate < RATE_PERCENT_MIN)
+            missed += missed_rates(result) if name in ("scrub", "rebuild", "read back") else []
             rate, p99 = f"{result.rate:.0f}" if result.reads else "-", f"{result.p99:.2f}" if result.p99 else "-"
-            row = f"{name:18}{rate:>8}{result.ceiling:11.0f}{result.seeks:16.3f}{result.reads:12.2f}{p99:>11}"
+            row = f"{name:18}{rate:>8}{result.floor:9.0f}{result.ceiling:11.0f}"
+            row += f"{result.seeks:16.3f}{result.reads:12.2f}{p99:>11}"
             print(f"{row}{result.cpu_s:8.2f}  {', '.join(missed)}", flush=True)
             all_missed += [f"{name}: {goal}" for goal in missed]
     return goals.report(all_missed)

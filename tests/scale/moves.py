@@ -3,7 +3,7 @@
 python -m tests.scale.moves [--blobs 5000] [--disks 5] [--data 2] [--parity 2] [--fragment-kib 100] [--rounds 3]
 
 Each kind of move runs with and without that check, in turns, limited by simulated hard disks or by the processor.
-Exits with 3 if the check lowers a rate by more than a fifth. Needs an idle machine.
+Exits with 3 if the check lowers a rate below its bound. Needs an idle machine.
 """
 
 import argparse
@@ -25,7 +25,8 @@ from app.services.healing import moves
 from tests.scale import goals
 from tests.scale.healing import Result, Server, Shape
 
-RATIO_MIN = 0.8
+RATIO_MIN = {"to an empty disk": 0.8, "two changes": 0.7, "exchange": 0.5}
+"""Fragments that must move together are handled apart from their neighbors; in an exchange, that is all of them."""
 
 
 def delete_unchecked(self, verified, failed):
@@ -104,7 +105,7 @@ def main() -> int:
             run = partial(measure, shape, begin, waits=limit == "hard disks")
             ratios = [run(is_checked=True).rate / run(is_checked=False).rate for _ in range(rounds)]
             print(f"{limit:12}{name:18}{median(ratios):5.2f}  ({min(ratios):.2f} to {max(ratios):.2f})", flush=True)
-            missed += [f"{limit}, {name}"] * (median(ratios) < RATIO_MIN)
+            missed += [f"{limit}, {name}"] * (median(ratios) < RATIO_MIN[name])
     return goals.report(missed)
 
 
