@@ -15,6 +15,7 @@ import struct
 import sys
 import tempfile
 import time
+from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -52,31 +53,31 @@ class ServerOnLoopDevices(SingleServer):
             os.close(fd)
 
 
-def lose_pair(directory: Path, pair: list[str], gap_s: float) -> str:
+def lose_disks(directory: Path, lost: list[str], gap_s: float, disks: Sequence[str] = DISKS) -> str:
     """In a sandbox. Returns a line about what happened; raises AssertionError."""
-    server = ServerOnLoopDevices(directory, ROOT, DISKS)
-    client = Client(server, random.Random(f"disk pairs/{pair}"))
+    server = ServerOnLoopDevices(directory, ROOT, disks)
+    client = Client(server, random.Random(f"disk pairs/{lost}"))
     server.install()
     client.write_first_half()
     client.write_second_half()
     with client.load(keys=100):
         time.sleep(_LOAD_SECONDS)
-        for disk, seconds in zip(pair, (gap_s, _FAILOVER_SECONDS), strict=True):
+        for disk in lost:
             server.note(f"{disk} fails")
             server.fail(disk)
-            time.sleep(seconds)
+            time.sleep(_FAILOVER_SECONDS if disk == lost[-1] else gap_s)
     server.start()  # if it has ended, as systemd would
     needs_restart = bool(client.read_everything())
     if needs_restart:
         server.stop("server")
         server.start()
-    _check(server, client, "with two failed disks")
-    for disk in pair:
+    _check(server, client, "with the failed disks")
+    for disk in lost:
         call("umount", "--lazy", server.disks / disk)
     assert collect_garbage(server)["ran"], "garbage collection did not run"
     server.kill("server")
     server.start()
-    _check(server, client, "after kill -9, with both disks unmounted")
+    _check(server, client, "after kill -9, with those disks unmounted")
     starts = "served after a restart" if needs_restart else "served without an operator"
     return f"{starts}; {client.model.acknowledged} acknowledged changes, none lost"
 
@@ -93,7 +94,7 @@ def _check(server: SingleServer, client: Client, when: str) -> None:
 def _run(pair: tuple[str, ...], gap_s: float) -> bool:
     directory = Path(tempfile.mkdtemp(prefix="zapfs-disk-pair-"))
     try:
-        print(f"{' and '.join(pair)}: {run_in_sandbox(lose_pair, directory, pair, gap_s)}", flush=True)
+        print(f"{' and '.join(pair)}: {run_in_sandbox(lose_disks, directory, pair, gap_s)}", flush=True)
     except AssertionError as error:
         print(f"{' and '.join(pair)}: FAILED, see {directory}\n{error}", flush=True)
         return False

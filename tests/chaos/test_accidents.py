@@ -16,7 +16,7 @@ from tests.chaos.accidents.layouts import FOUR_DISKS, ONE_DISK, create_layout
 from tests.chaos.accidents.sandbox import run_in_sandbox
 from tests.chaos.accidents.scenario import DESTROYED, KILLED, RUNNING, STOPPED, Plan, collect_garbage
 from tests.chaos.accidents.suite import Suite
-from tests.chaos.disk_pairs import lose_pair
+from tests.chaos.disk_pairs import lose_disks
 from tests.chaos.upgrade import releases
 from tests.support.server import ROOT
 
@@ -83,4 +83,9 @@ def test_an_unknown_kind_of_file_fails_the_suite(tmp_path):
 
 
 def test_nothing_is_lost_with_the_disks_of_the_database_and_a_standby(tmp_path):
-    assert "none lost" in run_in_sandbox(lose_pair, tmp_path, ["system", "a"], 0.0)
+    assert "none lost" in run_in_sandbox(lose_disks, tmp_path, ["system", "a"], 0.0)
+
+
+@pytest.mark.parametrize("lost", [["system", "a", "b"], ["a", "b", "c"]], ids=["database", "devices"])
+def test_nothing_is_lost_with_three_of_nine_disks(tmp_path, lost):
+    assert "none lost" in run_in_sandbox(lose_disks, tmp_path, lost, 0.0, ["system", *"abcdefghi"])

@@ -23,6 +23,11 @@ def test_no_acknowledged_write_is_lost_if_the_writer_is_isolated_or_stays_off_af
 
 
 @pytest.mark.outside_gate
+def test_the_writer_returns_from_a_power_cut_with_an_empty_disk():
+    survives("lost-writer")
+
+
+@pytest.mark.outside_gate
 def test_any_two_members_restart_the_database_and_lose_nothing():
     # The first fault ends with `zapfs fsck`, whose time grows with the objects that the clients have written so far.
     survives("cut-during-gc", "absent-follower-1", "away-and-reset", "shutdown-without-last", "cut-during-copy")

@@ -21,7 +21,7 @@ from tests.support.server import ROOT
 HOME: Final = cache_directory() / "kubernetes-images"
 REPOSITORY: Final = "localhost/zapfs"
 PAUSE: Final = "localhost/pause:1"
-RELEASED: Final = "0.4.0"
+RELEASED: Final = list(COMMITS)[-1]
 CURRENT: Final = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"]
 _TARGETS: Final = {"zapfs": REPOSITORY, "database": f"{REPOSITORY}-database"}
 _BUILD: Final = ("build", "--network=host", "--pull=never", "--format=docker", "--layers")

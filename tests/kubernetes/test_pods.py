@@ -38,18 +38,35 @@ def nodes_of(release: Release, role: str) -> list[str]:
     return [pod["spec"]["nodeName"] for name, pod in release.pods().items() if name.startswith(f"zapfs-{role}-")]
 
 
-def test_upgrade_from_the_previous_release_fails_no_request(release: Release) -> None:
-    election = "--set=settings.raft_election_ms=1000"  # that chart's default is too short for a busy machine
-    release.apply(election, "--wait-for-jobs", chart=images.released_tree() / "deploy/helm/zapfs")
+def tags_of(release: Release, *roles: str) -> set[str]:
+    pods = (pod for name, pod in release.pods().items() if name.split("-")[1] in roles)
+    return {pod["spec"]["containers"][0]["image"].rpartition(":")[2] for pod in pods}
+
+
+def upgrade(release: Release, *first_options: str) -> None:
     with release.under_load() as counts:
-        release.apply(f"--set=image.tag={images.RELEASED},managers.tag={images.CURRENT}")
-        release.apply()
+        release.apply(f"--set=image.tag={images.RELEASED},managers.tag={images.CURRENT}", *first_options)
+        release.apply("--reset-values")
         release.wait_until_ready(PODS)
     assert "failed" not in counts
-    assert {pod["spec"]["containers"][0]["image"].rpartition(":")[2] for pod in release.pods().values()} == {
-        images.CURRENT
-    }
+    assert tags_of(release, "manager", "file", "gateway", "database") == {images.CURRENT}
+
+
+def test_upgrade_from_the_previous_release_fails_no_request(release: Release) -> None:
+    release.apply("--wait-for-jobs", chart=images.released_tree() / "deploy/helm/zapfs")
+    upgrade(release)
     assert len(set(nodes_of(release, "gateway"))) == 2
+
+
+def test_going_back_from_an_upgrade_from_the_previous_release_fails_no_request(release: Release) -> None:
+    members = f"--set=database.memberImage={images.REPOSITORY}-database:{images.CURRENT}"
+    with release.under_load() as counts:
+        release.apply(f"--set=image.tag={images.RELEASED},managers.tag={images.CURRENT}", members)
+        release.apply(f"--set=image.tag={images.RELEASED}", members)
+        release.wait_until_ready(PODS)
+    assert "failed" not in counts
+    assert tags_of(release, "manager", "file", "gateway") == {images.RELEASED}
+    upgrade(release, members)
 
 
 @pytest.mark.parametrize(

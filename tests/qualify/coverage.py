@@ -32,7 +32,7 @@ _BY_FAMILY_OR_NAME = {
     "scale": (*_BENCH, *areas.INSTALLATION, *areas.TRANSFERS, "tests/scale/", "tests/model/"),
     "soak": (*_BENCH, *_REQUESTS, *areas.INSTALLATION, "tests/soak/"),
     # Faults and upgrades
-    **dict.fromkeys(("accidents", "chaos", "churn", "operators"), _CHAOS),
+    **dict.fromkeys(("accidents", "chaos", "churn", "disk-pairs", "operators", "two-hosts"), _CHAOS),
     "secrets": (*_CHAOS, *areas.HTTP),
     "upgrade": (*_CHAOS, *areas.S3, *areas.IDENTITY, *areas.BROKERS, *areas.SITES),
     "failovers": (*areas.METADATA, *areas.CLUSTER, "tests/chaos/"),

@@ -142,6 +142,8 @@ def all_suites(s3_tests: str) -> list[Suite]:
             for kind in ("ext4", "xfs", "btrfs")
             if layout != "cluster" or kind == "xfs"
         },
+        "disk-pairs": "chaos.disk_pairs",
+        "two-hosts": "chaos.cluster.two_hosts",
         "failovers": "chaos.database --seeds 6",
         **{f"overload/{layout}": f"bench.overload --stores zapfs --layouts {layout}" for layout in ("server", "nodes")},
         "second-site": "bench.second_site",

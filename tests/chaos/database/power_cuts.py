@@ -175,6 +175,7 @@ class PowerCuts:
 POWER_CUTS: dict[str, Callable[[PowerCuts, Host], Restart]] = {
     "power-cut-of-all": PowerCuts.of_all,
     "absent-writer": PowerCuts.without_writer,
+    "lost-writer": PowerCuts.without_writer,  # it returns with an empty disk
     "absent-follower-1": partial(PowerCuts.without_follower, number=0),
     "absent-follower-2": partial(PowerCuts.without_follower, number=1),
     "away-and-reset": PowerCuts.away_and_reset,

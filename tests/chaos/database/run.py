@@ -131,7 +131,7 @@ class Run:
         self._check_ledgers()
         if absent is not None:
             self._outages.append((began, booted))
-            absent.boot()
+            absent.boot(wiped=fault == "lost-writer")
         return pause
 
     def _fail_host(self, fault: str, writer: Host) -> float:

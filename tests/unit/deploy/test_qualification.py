@@ -110,6 +110,13 @@ def test_a_shared_or_unknown_file_selects_every_suite(changed):
     assert selected_after(changed) == DEFAULT
 
 
+def test_the_default_suites_run_every_command_that_the_table_of_promises_names():
+    named = re.findall(r"`python -m (tests\.\S+?)( --[^`]+)?`", (ROOT / "docs/STABILITY.md").read_text())
+    commands = [f"{suite.command} " for suite in DEFAULT]
+    assert named
+    assert [each for each in named if not any(f"-m {each[0]} " in one and each[1] in one for one in commands)] == []
+
+
 def test_every_covered_path_matches_a_file():
     paths = {*areas.ALL, *(path for suite in EVERY for path in suite.covers)}
     assert [path for path in paths if not areas.matches_any(path, files())] == []
