@@ -15,6 +15,7 @@ from app.ports.nodes import HttpResponse, NodeAddress, Readable
 _CONNECT_SECONDS_MAX: Final = 5
 _SILENT_SECONDS_MAX: Final = 120  # copying a large object takes a while
 _NODES_KEPT: Final = 64
+_OF_CERTIFICATE: Final = (9, 10, 62, 64)  # OpenSSL's codes: not yet valid, expired, another name, another address
 
 
 def _context(address: NodeAddress) -> ssl.SSLContext:
@@ -23,9 +24,15 @@ def _context(address: NodeAddress) -> ssl.SSLContext:
     return context_with(address.authorities) if address.authorities else client_context()
 
 
-def _verification_error(error: Exception) -> ssl.SSLCertVerificationError | None:
-    """urllib3 passes it as an argument of its own error."""
-    return next((each for each in (error, *error.args) if isinstance(each, ssl.SSLCertVerificationError)), None)
+def _untrusted(url: str, error: Exception) -> UntrustedCertificate | None:
+    """urllib3 passes the cause as an argument of its own error, and wraps that again if it concerns the proxy."""
+    inner = getattr(error, "original_error", error)
+    for cause in (inner, *inner.args):
+        if isinstance(cause, ssl.SSLCertVerificationError):
+            owner = url if inner is error else f"the proxy for {url}"
+            text = f"the certificate of {owner} is not trusted ({cause.verify_message})"
+            return UntrustedCertificate(text, lacks_authority=cause.verify_code not in _OF_CERTIFICATE)
+    return None
 
 
 class KeptConnections:
@@ -63,11 +70,10 @@ class KeptConnections:
                 timeout=urllib3.Timeout(connect=self._connect_s, read=self._silent_s),
             )
         except (urllib3.exceptions.HTTPError, OSError, ValueError) as error:
-            if refusal := _verification_error(error):
-                if not (address.certificate or address.authorities):
-                    self._pools.pop(address, None)  # so that the next request uses what the system trusts by then
-                text = f"the certificate of {address.url} is not trusted ({refusal.verify_message})"
-                raise UntrustedCertificate(text) from error
+            if untrusted := _untrusted(address.url, error):
+                if not (address.certificate or address.authorities) and (pool := self._pools.pop(address, None)):
+                    pool.close()  # the next one uses what the system trusts by then
+                raise untrusted from error
             raise Unavailable(f"{address.url} is unreachable: {type(error).__name__}: {error}") from error
         return response
 

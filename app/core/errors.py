@@ -290,7 +290,12 @@ class Overloaded(Unavailable):
 
 
 class UntrustedCertificate(Unavailable):
-    """A server responds, but its certificate cannot be verified. Waiting does not help."""
+    """A server responds, but its certificate cannot be verified. Waiting does not help. `lacks_authority`: for want of
+    its CA, and not because of its dates or names."""
+
+    def __init__(self, message: str, *, lacks_authority: bool = True) -> None:
+        super().__init__(message)
+        self.lacks_authority = lacks_authority
 
 
 class DestinationOutage(Unavailable):

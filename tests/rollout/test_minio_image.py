@@ -162,7 +162,7 @@ def test_certificates_that_only_root_can_read_turn_on_tls_or_stop_the_other_imag
     Setup(engine, tmp_path, run=run, scheme="https").start().check_objects()
     client = ("run", "--network=setup", "--env=MC_HOST_s=https://admin:password@minio:9000", IMAGE)
     assert "created/" in engine.podman(*client, "--insecure", "ls", "s")
-    assert "CERTIFICATE_VERIFY_FAILED" in engine.podman(*client, "ls", "s", check=False)
+    assert "is not trusted" in engine.podman(*client, "ls", "s", check=False)
     other = (f"--volume={tmp_path}/certs:/root/.minio/certs", f"--timeout={SECONDS_MAX}", "localhost/zapfs")
     assert "cannot read the certificates" in engine.podman("run", *other, "server", "/data", check=False)
 

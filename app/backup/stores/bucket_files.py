@@ -22,10 +22,6 @@ from app.core.limits import BACKUPS_LISTED_MAX, MIB
 from app.ports.remotes import RemoteRefusal, RemoteStore
 
 _LISTING: Final = re.compile(rb"<List\w*(Result|Response)\b")
-_TRUST_ADVICE: Final = (
-    "for a private CA, copy its certificate to /usr/local/share/ca-certificates on every machine, "
-    "and run update-ca-certificates"
-)
 
 
 class BucketFiles:
@@ -36,6 +32,7 @@ class BucketFiles:
         self._remote = remote
         self._bucket = destination.bucket
         self._prefix = destination.prefix
+        self._is_remote = bool(destination.remote)
         self._run = run
 
     def read(self, path: str, start: int = 0, length: int = 0) -> bytes:
@@ -105,12 +102,22 @@ class BucketFiles:
     def remove_partial_files(self) -> None:
         """See BackupFiles. S3 stores an object completely or not at all."""
 
+    def _trust_advice(self, error: UntrustedCertificate) -> str:
+        if not error.lacks_authority:
+            return "renew it or use one of its names, and check the clock of this machine"
+        if self._is_remote:
+            return "for a private CA, repeat the remote's settings in `zapfs admin remote set`, and add --authorities"
+        return (
+            "for a private CA, copy its certificate to /usr/local/share/ca-certificates/backup.crt on every machine, "
+            "and run update-ca-certificates"
+        )
+
     @contextmanager
     def _translating_errors(self, path: str) -> Iterator[None]:
         try:
             yield
         except UntrustedCertificate as error:
-            raise UntrustedCertificate(f"{error}; {_TRUST_ADVICE}") from error
+            raise UntrustedCertificate(f"{error}; {self._trust_advice(error)}") from error
         except Unavailable as error:
             raise DestinationOutage(str(error)) from error
         except RemoteRefusal as refusal:

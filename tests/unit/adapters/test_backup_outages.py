@@ -67,9 +67,17 @@ def test_a_long_transfer_that_is_cut_off_is_retried_but_not_forever(pauses):
     assert len(attempts) == 2
 
 
-def test_an_untrusted_certificate_is_no_outage_and_has_a_next_step(pauses):
-    remote = Mock(call=Mock(side_effect=UntrustedCertificate("its certificate is not trusted")))
-    files = BucketFiles(remote, parse_destination("https://backup.example.com/backups"), Mock())
-    with pytest.raises(UntrustedCertificate, match=r"is not trusted; .* run update-ca-certificates"):
+@pytest.mark.parametrize(
+    ("destination", "lacks_authority", "step"),
+    [
+        ("https://backup.example.com/backups", True, "run update-ca-certificates"),
+        ("https://backup.example.com/backups", False, "renew it"),
+        ("remote:far/backups", True, "add --authorities"),
+    ],
+)
+def test_an_untrusted_certificate_is_no_outage_and_has_a_next_step(pauses, destination, lacks_authority, step):
+    remote = Mock(call=Mock(side_effect=UntrustedCertificate("not trusted", lacks_authority=lacks_authority)))
+    files = BucketFiles(remote, parse_destination(destination), Mock())
+    with pytest.raises(UntrustedCertificate, match=f"not trusted; .*{step}"):
         WatchedFiles(files, OutageRetries(is_known=True)).read("zapfs-backups.json")
     assert not pauses

@@ -96,8 +96,9 @@ def test_certificate_of_the_bucket_is_verified_through_the_proxy(monkeypatch, tm
         received = threads.submit(tunnel)
         assert (put("s3.invalid").status, received.result()) == (204, bytes(MIB))
         threads.submit(tunnel)
-        with pytest.raises(UntrustedCertificate, match=r"is not trusted \(Hostname mismatch"):
+        with pytest.raises(UntrustedCertificate, match=r"is not trusted \(Hostname mismatch") as refused:
             put("other.invalid")
+    assert not refused.value.lacks_authority
 
 
 def test_proxy_gets_its_password_and_errors_do_not_show_it(monkeypatch):
@@ -123,6 +124,10 @@ def test_an_authority_that_is_installed_after_a_refusal_is_used_without_a_restar
     plain = socket.create_server(("127.0.0.1", 0))
     with context.wrap_socket(plain, server_side=True) as listener, ThreadPoolExecutor(1) as threads:
         address = NodeAddress(f"https://127.0.0.1:{listener.getsockname()[1]}")
+        threads.submit(respond_once, listener, b"")
+        monkeypatch.setenv("HTTPS_PROXY", address.url)
+        with pytest.raises(UntrustedCertificate, match=r"of the proxy for https://s3\.invalid is not trusted"):
+            KeptConnections(connect_s=30, uses_proxy=True).send(NodeAddress("https://s3.invalid"), "GET", "/", {})
         threads.submit(respond_once, listener, b"")
         with pytest.raises(UntrustedCertificate, match=r"is not trusted \(unable to get local issuer"):
             connections.send(address, "GET", "/", {})
