@@ -6,7 +6,6 @@ standbys, applies their logs, and verifies them.
 Manual: docs/internals/standbys.md.
 """
 
-import math
 import os
 import signal
 import sys
@@ -50,8 +49,7 @@ class _Job:
         self._throttle = _new_throttle()
         self._spent = 0  # by the throttle, when it was last seen to change
         self._progressed_s = 0.0
-        self._writes: dict[int, int] = {}  # of the disks that the step waits for, when all were last seen to change
-        self._written_s = -math.inf
+        self._writes: dict[int, tuple[int, float]] = {}  # of each disk that the step waits for, and since when
         self._resume_s = 0.0
 
     def poll(self) -> None:
@@ -75,14 +73,16 @@ class _Job:
 
     def _has_stalled(self) -> bool:
         """A successor would begin the pass over the logs again, so on a busy disk it might never end."""
-        now, writes = self._clock(), self._task.completed_writes()
+        now, earlier = self._clock(), self._writes
         if self._throttle.spent != self._spent:
             self._spent = self._throttle.spent
             self._progressed_s = now
-        if writes and all(count != self._writes.get(disk) for disk, count in writes.items()):
-            self._writes = writes
-            self._written_s = now
-        is_busy = now - self._written_s < COPY_STUCK_SECONDS_MAX
+        self._writes = {}
+        for disk, count in self._task.completed_writes().items():
+            before, since_s = earlier.get(disk, (count, self._progressed_s))
+            self._writes[disk] = count, since_s if count == before else now
+        written_s = min((since_s for _, since_s in self._writes.values()), default=self._progressed_s)
+        is_busy = now - written_s < COPY_STUCK_SECONDS_MAX
         return now - self._progressed_s >= COPY_STUCK_SECONDS_MAX * (BUSY_WAIT_FACTOR if is_busy else 1)
 
     def _finish(self, call: SideCall[None]) -> None:

@@ -108,7 +108,7 @@ class StandbyUpkeep:
         self._watched: dict[int, tuple[Activity, ScrubSchedule]] = {}
         self._next_files: dict[int, float] = {}
         self._counters: dict[int, BlockCounters] = {}
-        self._awaited: set[int] = set()
+        self._awaited: dict[int, BlockCounters] = {}
 
     def successor(self) -> "StandbyUpkeep":
         """An object that shares no state with this one, whose step may still be running. Accesses no disk."""
@@ -121,13 +121,25 @@ class StandbyUpkeep:
 
     def completed_writes(self) -> dict[int, int]:
         """The kernel's count for each standby that the step waits for. For any thread; accesses no disk."""
-        return {attempt: self._counters[attempt].read().writes for attempt in self._awaited.copy()}
+        return {attempt: counters.read().writes for attempt, counters in self._awaited.copy().items()}
 
     def step(self, throttle: Throttle) -> None:
         """One second's work, on all standbys at once. Raises OSError and StoreError when the disk of the database
         fails."""
         complete = [each for each in read_link(self._directory.database).standbys if each.phase == COMPLETE]
-        outcomes = map_concurrently(partial(self._await, throttle=throttle), complete)
+        known = self._counters
+        self._counters = {
+            each.attempt: known.get(each.attempt) or BlockCounters.of(Path(each.target)) for each in complete
+        }
+        try:
+            self._awaited = self._counters.copy()
+            outcomes = map_concurrently(partial(self._await, throttle=throttle), complete)
+            self._awaited = self._counters.copy()  # the small files go to all
+            self._conclude(complete, outcomes)
+        finally:
+            self._awaited = {}
+
+    def _conclude(self, complete: list[StandbyLink], outcomes: list[_Outcome]) -> None:
         for standby, outcome in zip(complete, outcomes, strict=True):
             problem = outcome.problem
             if outcome.is_last:
@@ -151,13 +163,10 @@ class StandbyUpkeep:
         return self._files
 
     def _await(self, standby: StandbyLink, throttle: Throttle) -> _Outcome:
-        if standby.attempt not in self._counters:
-            self._counters[standby.attempt] = BlockCounters.of(Path(standby.target))
-        self._awaited.add(standby.attempt)
         try:
             return self._maintain(standby, throttle)
         finally:
-            self._awaited.discard(standby.attempt)
+            self._awaited.pop(standby.attempt, None)
 
     def _maintain(self, standby: StandbyLink, throttle: Throttle) -> _Outcome:
         target = Path(standby.target)
