@@ -49,6 +49,7 @@ from tests.support.storage.hard_disks import BYTES_PER_S, HardDisks
 from tests.support.storage.memory_cluster import Reported, placed_name, placement_of
 
 RATE_PERCENT_MIN = 60
+SLOW_RATE_PERCENT_MIN = 40  # measured: 42 % with a Xeon of 2 GHz
 CEILING_PERCENT_MIN = 75
 SEEKS_MAX = 0.2
 P99_RATIO_MAX = 2.0
@@ -273,7 +274,7 @@ def missed_counts(name: str, result: Result, shape: Shape) -> list[str]:
 def missed_rates(result: Result) -> list[str]:
     """One process does the work of five disks here, so a slow processor cannot reach RATE_PERCENT_MIN. The disks must
     still be used efficiently, and nothing but them and the processor may be waited for."""
-    is_slow = result.rate < min(RATE_PERCENT_MIN, result.floor)
+    is_slow = result.rate < max(SLOW_RATE_PERCENT_MIN, min(RATE_PERCENT_MIN, result.floor))
     return ["rate"] * is_slow + ["ceiling"] * (result.ceiling < CEILING_PERCENT_MIN)
 
 
@@ -283,7 +284,8 @@ def main() -> int:
         parser.add_argument("--" + field.replace("_", "-"), type=int, default=default)
     shape = Shape(**vars(parser.parse_args()))
     all_missed = []
-    rates = f"rate >= {RATE_PERCENT_MIN} % or the floor, ceiling >= {CEILING_PERCENT_MIN} %"
+    rates = f"rate >= {RATE_PERCENT_MIN} % (or the floor, from {SLOW_RATE_PERCENT_MIN} %)"
+    rates += f", ceiling >= {CEILING_PERCENT_MIN} %"
     print(f"{shape}\ngoals: {rates}, seeks <= {SEEKS_MAX}, p99 <= {P99_RATIO_MAX} times")
     print(f"{'':18}  rate %  floor %  ceiling %  seeks/fragment  disks read  p99 ratio   CPU s  missed")
     with tempfile.TemporaryDirectory() as root, ExitStack() as stack:
