@@ -145,7 +145,7 @@ def join(cluster, chapter, purpose, name, number):
     cluster.enrol(name, number, chapter.steps[f"{purpose}-join"].script.replace("TOKEN", token))
     cluster.machines[name].wait_ready()
     cluster.wait_announced(name, chapter.steps[f"{purpose}-join"])
-    cluster.machines["a"].wait_highly_available(*cluster.machines)
+    cluster.machines["a"].wait_highly_available(*cluster.machines, disks=4)
     cluster.wait_healed()
 
 
