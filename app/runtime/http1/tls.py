@@ -52,7 +52,11 @@ class _TlsSocket:
         raw = self._raw
         twin = _native_socket(raw.family, raw.type, raw.proto, raw.fileno())
         twin.setblocking(False)
-        self._tls = context.wrap_socket(twin, server_side=True, do_handshake_on_connect=False)
+        try:
+            self._tls = context.wrap_socket(twin, server_side=True, do_handshake_on_connect=False)
+        except OSError:  # as after a reset; it has closed the descriptor, whose number another thread may get at once
+            raw.detach()
+            raise
 
     def shake_hands(self) -> int:
         """Continue with the handshake. Returns READ or WRITE when it has to wait for that, 0 at the end. Raises
