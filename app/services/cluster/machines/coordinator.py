@@ -347,11 +347,24 @@ def _why_kept(view: MachinesView, machine: Machine, absent: Sequence[int], refus
     kept = f"the former devices of {machine.name} are kept"
     if not view.roster.is_spread or is_converting or refusal.message == NOT_SWEPT:
         return f"{kept} until the objects have been copied to three machines, and compared"
+    if not has_failed and _depends_on_former_profiles(view, absent):
+        return (
+            f"{kept} until `zapfs admin cluster profiles` shows the former profiles as retired; no action is required "
+            "unless these still have objects, which `zapfs admin cluster profile CLASS PROFILE --convert` converts"
+        )
     command = f"zapfs admin cluster remove-devices {' '.join(map(str, absent))} --lost"
     return (
         f"{kept}, because objects may need them; `zapfs fsck` lists those that do. Mount the old disks in "
         f"{machine.name}, or to give them up, run `{command}`"
     )
+
+
+def _depends_on_former_profiles(view: MachinesView, absent: Sequence[int]) -> bool:
+    """Whether the devices could be removed if only the profiles in force had chunks."""
+    placement = view.state.placement
+    former = placement.profiles.keys() - placement.classes.values()
+    devices = [placement.devices[number] for number in absent]
+    return not risk_of_loss(replace(placement, retired=tuple(former)), view.health, devices)
 
 
 def _forget_reused_profiles(view: MachinesView) -> Roster | None:

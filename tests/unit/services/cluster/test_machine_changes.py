@@ -180,6 +180,20 @@ def test_devices_of_a_replaced_machine_with_several_fragments_are_removed_once_r
     assert_highly_available(cluster)
 
 
+def test_giving_up_devices_is_not_advised_while_only_a_former_profile_keeps_them():
+    cluster = SimulatedCluster(devices=4)
+    for name in "bc":
+        cluster.join(name, devices=4)
+    cluster.run()
+    cluster.changes.put_profile("STANDARD", {"data": 5, "parity": 4})
+    cluster.run()
+    cluster.stop("b")
+    cluster.join("b", cluster.token(replaces="b"), devices=4)
+    cluster.run()
+    assert "shows the former profiles as retired; no action is required" in cluster.roster.waiting_for
+    assert "--lost" not in cluster.roster.waiting_for
+
+
 def test_disks_that_were_moved_into_the_replacement_stay_in_service(three):
     three.stop("b")
     three.join("b", three.token(replaces="b"))
