@@ -122,6 +122,8 @@ class ProfileAdvice:
                 f"one machine alone cannot read the objects: {recovery} only those up to "
                 f"{rounded_size(after.inline_bytes)}, and the rest needs the other disks or a backup"
             )
+        if self._is_cluster and new.margin[0] == 1 < present.margin[0]:
+            yield "the verdict is `critical` whenever a machine is down, even for a restart"
         if after.needed > before.needed:
             yield f"reading or repairing a chunk takes {after.needed} disks instead of {before.needed}"
         if after.width > before.width:
