@@ -121,7 +121,10 @@ class Inventory:
             given = self.value(host, variable)
             if given and not isinstance(given, type(example)):
                 raise InventoryError(f"{host}: {variable} must have the form {json.dumps(example)}, not {given}")
-        for name, device in (self.value(host, "zapfs_disks") or {}).items():
+        disks = self.value(host, "zapfs_disks") or {}
+        for name, device in disks.items():
+            if list(disks.values()).count(device) > 1:
+                raise InventoryError(f"{host}: zapfs_disks lists {device} more than once")
             if not re.fullmatch(r"[A-Za-z0-9_-]{1,6}", str(name)) or not str(device).startswith("/dev/"):
                 raise InventoryError(
                     f"{host}: zapfs_disks must have names of 1 to 6 letters and digits with devices under /dev, "

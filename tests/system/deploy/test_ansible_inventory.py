@@ -79,6 +79,7 @@ def test_hosts_in_wrong_groups_are_refused(groups, words):
         ({"ansible_host": "fd00::1"}, "a: zapfs_address is required: set it to the IPv4 address"),
         ({"zapfs_disks": ["/dev/sdb"]}, 'a: zapfs_disks must have the form {"a": "/dev/sdb"}'),
         ({"zapfs_disks": {"a": "sdb"}}, "a: zapfs_disks must have names"),
+        ({"zapfs_disks": {"a": "/dev/sdb", "b": "/dev/sdb"}}, "a: zapfs_disks lists /dev/sdb more than once"),
         ({"zapfs_disks": {"a/b": "/dev/sdb"}}, "a: zapfs_disks must have names"),
         ({"zapfs_devices": "/disks/a/zapfs"}, 'a: zapfs_devices must have the form ["/disks/a/zapfs"]'),
         ({"zapfs_devices": ["/srv/a"]}, "a: zapfs_devices must be under /disks"),
