@@ -42,6 +42,7 @@ LAYOUTS = {"server": FourDisks, "cluster": SixHosts}
 STARTS = ("clean stop", "kill -9", "power failure")
 _PUTS = 700
 _QUIET_SECONDS = 40
+_SETTLE_ROUNDS_MAX = 5
 _MAP_LOCKED = 0x2000
 _GROWTH_MAX = 1.5  # of the cost of a start, for ten times the size
 _DEEPER_READS = 100  # for the further levels of a larger index and of its directories
@@ -103,9 +104,9 @@ class Trial:
         with self._measured("workers killed"):
             wait_for(self._serves, "requests succeed")
 
-    def settle(self, seconds_max):
+    def settle(self):
         """Wait until the work that earlier changes caused has ended."""
-        for _ in range(seconds_max // _QUIET_SECONDS):
+        for _ in range(_SETTLE_ROUNDS_MAX):
             before = [disk.counts() for disk in self.disks]
             for disk in self.disks:
                 sync_file_system(disk.path)
@@ -213,7 +214,7 @@ def measure(directory, layout, size, idle_seconds):
     store = LAYOUTS[layout](directory / "store")
     trial = Trial(store, [LoopDisk(path, 200 << 30) for path in store.disks], LoopDisk(store.data_dir, 200 << 30))
     trial.fill(StoreSize(*size))
-    trial.settle(min(idle_seconds, 200))
+    trial.settle()
     trial.idle(idle_seconds)
     for event in STARTS:
         trial.restart(event)
