@@ -45,7 +45,7 @@ _QUIET_SECONDS = 40
 _SETTLE_ROUNDS_MAX = 5
 _MAP_LOCKED = 0x2000
 _GROWTH_MAX = 1.5  # of the cost of a start, for ten times the size
-_DEEPER_READS = 100  # for the further levels of a larger index and of its directories
+_INDEX_READS = 300  # of the first comparison, if it begins in time; in a small index, its digests share a few pages
 _READS_PER_MIB, _CPU_S_PER_MIB = 2, 0.01  # of a database that is small enough to be verified at a start
 
 
@@ -234,7 +234,7 @@ def missed_goals(small, large, verified_mib):
         "idle: memory": (idle["memory"], 1.3 * small["idle"]["memory"]),
         "index lost: reads": (lost["reads"], 3 * lost["segments"]),
     }
-    reads = _DEEPER_READS + _READS_PER_MIB * verified_mib
+    reads = _INDEX_READS + _READS_PER_MIB * verified_mib
     allowances = {"reads": reads, "system_reads": reads, "cpu_s": _CPU_S_PER_MIB * verified_mib}
     for event, (name, allowance) in itertools.product(STARTS, allowances.items()):
         limits[f"{event}: {name}"] = large[event][name], min(5_000, _GROWTH_MAX * small[event][name] + allowance)
