@@ -7,6 +7,8 @@ from typing import Final
 from app.runtime import pem_files
 
 _NO_CHECK_TIME: Final = 0x200000  # OpenSSL's X509_V_FLAG_NO_CHECK_TIME
+_WRONG_DATES: Final = (9, 10)  # X509_V_ERR_CERT_NOT_YET_VALID, X509_V_ERR_CERT_HAS_EXPIRED
+_WRONG_NAMES: Final = (62, 64)  # X509_V_ERR_HOSTNAME_MISMATCH, X509_V_ERR_IP_ADDRESS_MISMATCH
 
 
 def default_context(ca_file: Path | None = None) -> ssl.SSLContext:
@@ -31,3 +33,10 @@ def trust_only(certificate: str) -> ssl.SSLContext:
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN | _NO_CHECK_TIME
     context.load_verify_locations(cadata=certificate)
     return context
+
+
+def certificate_remedy(error: ssl.SSLCertVerificationError) -> str:
+    """The next step for a server's certificate whose dates or names are wrong; "" if trusting its CA may help."""
+    if error.verify_code in _WRONG_DATES:
+        return "renew it, or check the clock of this machine"
+    return "use one of its names" if error.verify_code in _WRONG_NAMES else ""

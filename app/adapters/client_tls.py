@@ -14,7 +14,7 @@ import gevent
 from gevent import monkey
 from gevent.event import AsyncResult
 
-from app.adapters.certificate_trust import default_context
+from app.adapters.certificate_trust import certificate_remedy, default_context
 from app.core.errors import Unavailable
 from app.runtime import pem_files
 
@@ -60,7 +60,8 @@ def _provider_context(content: bytes, _system: CertificateStamp) -> ssl.SSLConte
 def connection_failure(error: BaseException) -> str:
     """The cause of a failed connection to an identity provider, for the operator."""
     if isinstance(error, ssl.SSLCertVerificationError):
-        return f"its certificate is not trusted ({error.verify_message}); for a private CA, set identity_ca_file"
+        step = certificate_remedy(error) or "for a private CA, set identity_ca_file"
+        return f"its certificate is not trusted ({error.verify_message}); {step}"
     return (error.strerror or str(error)) if isinstance(error, OSError) else type(error).__name__
 
 

@@ -7,7 +7,7 @@ from collections import OrderedDict
 from collections.abc import Mapping
 from typing import Any, Final
 
-from app.adapters.certificate_trust import trust_only
+from app.adapters.certificate_trust import certificate_remedy, trust_only
 from app.adapters.client_tls import client_context, context_with
 from app.core.errors import Unavailable, UntrustedCertificate
 from app.ports.nodes import HttpResponse, NodeAddress, Readable
@@ -15,7 +15,6 @@ from app.ports.nodes import HttpResponse, NodeAddress, Readable
 _CONNECT_SECONDS_MAX: Final = 5
 _SILENT_SECONDS_MAX: Final = 120  # copying a large object takes a while
 _NODES_KEPT: Final = 64
-_OF_CERTIFICATE: Final = (9, 10, 62, 64)  # OpenSSL's codes: not yet valid, expired, another name, another address
 
 
 def _context(address: NodeAddress) -> ssl.SSLContext:
@@ -31,7 +30,7 @@ def _untrusted(url: str, error: Exception) -> UntrustedCertificate | None:
         if isinstance(cause, ssl.SSLCertVerificationError):
             owner = url if inner is error else f"the proxy for {url}"
             text = f"the certificate of {owner} is not trusted ({cause.verify_message})"
-            return UntrustedCertificate(text, lacks_authority=cause.verify_code not in _OF_CERTIFICATE)
+            return UntrustedCertificate(text, certificate_remedy(cause))
     return None
 
 

@@ -290,12 +290,12 @@ class Overloaded(Unavailable):
 
 
 class UntrustedCertificate(Unavailable):
-    """A server responds, but its certificate cannot be verified. Waiting does not help. `lacks_authority`: for want of
-    its CA, and not because of its dates or names."""
+    """A server responds, but its certificate cannot be verified. Waiting does not help. `remedy`: the next step if
+    its dates or names are wrong; "" if its CA is unknown, because each caller has its own way to add one."""
 
-    def __init__(self, message: str, *, lacks_authority: bool = True) -> None:
+    def __init__(self, message: str, remedy: str = "") -> None:
         super().__init__(message)
-        self.lacks_authority = lacks_authority
+        self.remedy = remedy
 
 
 class DestinationOutage(Unavailable):

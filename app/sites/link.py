@@ -112,7 +112,7 @@ class SiteLink:
         except (HTTPError, OSError) as error:
             raise LinkFailed(f"the connection to {url} was lost: {inert(str(error))}") from error
         except UntrustedCertificate as error:
-            raise LinkUntrusted(f"{error}; pass its CA with --site-ca-file") from error
+            raise LinkUntrusted(f"{error}; {error.remedy or 'pass its CA with --site-ca-file'}") from error
         except Unavailable as error:
             raise _failure(url, error) from error
         if response.status != 200:

@@ -56,7 +56,7 @@ class SitePromotion:
             found = link.hello()
         except StoreError as error:
             if isinstance(error, LinkUntrusted) and not request.force:
-                step = "The primary seems to run, so first run `zapfs backup follow --site-ca-file FILE` here."
+                step = "The primary seems to run. To add a CA, run `zapfs backup follow --site-ca-file FILE` here."
                 raise CommandRefused("InvalidState", f"Nothing was changed: {error}. {step} {_FORCE}") from None
             return self._force(site, request, str(error))
         if request.force:

@@ -102,9 +102,7 @@ class BucketFiles:
     def remove_partial_files(self) -> None:
         """See BackupFiles. S3 stores an object completely or not at all."""
 
-    def _trust_advice(self, error: UntrustedCertificate) -> str:
-        if not error.lacks_authority:
-            return "renew it or use one of its names, and check the clock of this machine"
+    def _authority_advice(self) -> str:
         if self._is_remote:
             return "for a private CA, repeat the remote's settings in `zapfs admin remote set`, and add --authorities"
         return (
@@ -117,7 +115,7 @@ class BucketFiles:
         try:
             yield
         except UntrustedCertificate as error:
-            raise UntrustedCertificate(f"{error}; {self._trust_advice(error)}") from error
+            raise UntrustedCertificate(f"{error}; {error.remedy or self._authority_advice()}") from error
         except Unavailable as error:
             raise DestinationOutage(str(error)) from error
         except RemoteRefusal as refusal:

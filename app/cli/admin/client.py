@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple, NoReturn
 from urllib.parse import quote, unquote, urlsplit
 
-from app.adapters.certificate_trust import default_context, trust_only
+from app.adapters.certificate_trust import certificate_remedy, default_context, trust_only
 from app.cli import output
 from app.cli.admin.commands import find_command
 from app.cli.admin.policy_warnings import policy_warnings
@@ -174,10 +174,9 @@ class AdminClient:
         except (OSError, ValueError) as error:
             reason = getattr(error, "reason", error)
             if isinstance(reason, ssl.SSLCertVerificationError):
-                raise Absent(
-                    f"{self._endpoint}: its certificate is not trusted: {reason.verify_message}. To trust your own "
-                    f"CA, pass its certificate with --ca-file FILE or {CA_VARIABLE}"
-                ) from error
+                step = certificate_remedy(reason) or f"for a private CA, use --ca-file FILE or {CA_VARIABLE}"
+                text = f"{self._endpoint}: its certificate is not trusted: {reason.verify_message}; {step}"
+                raise Absent(text) from error
             if isinstance(reason, ssl.SSLError):
                 raise Absent(
                     f"the TLS connection to {self._endpoint} failed: {reason}. If the server does not use TLS, begin "

@@ -19,7 +19,7 @@ from xml.etree.ElementTree import Element
 
 from defusedxml import ElementTree
 
-from app.adapters.certificate_trust import default_context
+from app.adapters.certificate_trust import certificate_remedy, default_context
 from app.cli.login.profiles import LoginFailed, Offer, SavedLogin, load_login, locked, save_login
 from app.cli.output import print_error
 from app.core.auth.oidc_discovery import discovery_url, read_configuration, read_object
@@ -61,8 +61,8 @@ def _send(login: SavedLogin, url: str, form: Mapping[str, str] | None = None) ->
     except (OSError, HTTPException, ValueError) as error:
         cause = error.reason if isinstance(error, urllib.error.URLError) else error
         if isinstance(cause, ssl.SSLCertVerificationError):
-            text = f"the certificate of {url} is not trusted ({cause.verify_message}); for a private CA, use --ca-file"
-            raise LoginFailed(text) from None
+            step = certificate_remedy(cause) or "for a private CA, use --ca-file"
+            raise LoginFailed(f"the certificate of {url} is not trusted ({cause.verify_message}); {step}") from None
         raise LoginFailed(f"{url} is unreachable: {cause}") from None
 
 

@@ -68,15 +68,15 @@ def test_a_long_transfer_that_is_cut_off_is_retried_but_not_forever(pauses):
 
 
 @pytest.mark.parametrize(
-    ("destination", "lacks_authority", "step"),
+    ("destination", "remedy", "step"),
     [
-        ("https://backup.example.com/backups", True, "run update-ca-certificates"),
-        ("https://backup.example.com/backups", False, "renew it"),
-        ("remote:far/backups", True, "add --authorities"),
+        ("https://backup.example.com/backups", "", "run update-ca-certificates"),
+        ("https://backup.example.com/backups", "renew it", "renew it$"),
+        ("remote:far/backups", "", "add --authorities"),
     ],
 )
-def test_an_untrusted_certificate_is_no_outage_and_has_a_next_step(pauses, destination, lacks_authority, step):
-    remote = Mock(call=Mock(side_effect=UntrustedCertificate("not trusted", lacks_authority=lacks_authority)))
+def test_an_untrusted_certificate_is_no_outage_and_has_a_next_step(pauses, destination, remedy, step):
+    remote = Mock(call=Mock(side_effect=UntrustedCertificate("not trusted", remedy)))
     files = BucketFiles(remote, parse_destination(destination), Mock())
     with pytest.raises(UntrustedCertificate, match=f"not trusted; .*{step}"):
         WatchedFiles(files, OutageRetries(is_known=True)).read("zapfs-backups.json")

@@ -98,7 +98,7 @@ def test_certificate_of_the_bucket_is_verified_through_the_proxy(monkeypatch, tm
         threads.submit(tunnel)
         with pytest.raises(UntrustedCertificate, match=r"is not trusted \(Hostname mismatch") as refused:
             put("other.invalid")
-    assert not refused.value.lacks_authority
+    assert "use one of its names" in refused.value.remedy
 
 
 def test_proxy_gets_its_password_and_errors_do_not_show_it(monkeypatch):
