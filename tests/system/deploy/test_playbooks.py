@@ -128,3 +128,21 @@ def test_an_unreachable_host_ends_a_playbook(tmp_path, is_rolling):
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert "UNREACHABLE" in done.stdout
     assert not (tmp_path / "restarted").exists()
+
+
+def test_the_result_has_the_warnings_of_all_machines_but_only_the_last_one_about_space(tmp_path):
+    space, sharing = "warning: this change adds no usable space", "warning: 2 devices share the disk or pool sdb"
+    printed = {"a": [sharing, space], "b": [], "c": [space]}
+    hosts = {name: {"node_added": {"stderr_lines": lines}} for name, lines in printed.items()}
+    (tmp_path / "hosts.yml").write_text(yaml.safe_dump({"all": {"hosts": hosts}}))
+    task = yaml.safe_load((ROOT / "ansible/roles/node/tasks/result.yml").read_text())[-1]
+    task["vars"] |= {"node_result": {"stdout_lines": ["table"]}, "node_summary": ["summary"]}
+    plays = [
+        {"hosts": "a", "gather_facts": False, "vars": {"node_plan": {"adding_disks": adding}}, "tasks": [task]}
+        for adding in (["a", "b", "c"], [])
+    ]
+    (tmp_path / "play.yml").write_text(yaml.safe_dump(plays))
+    command = [Path(sys.executable).with_name("ansible-playbook"), "-i", "hosts.yml", "play.yml"]
+    output = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False).stdout
+    lines = re.findall(r'^ +"(.*)",?$', output, re.MULTILINE)
+    assert lines == ["table", f"a: {sharing}", f"c: {space}", "summary", "table", "summary"], output
