@@ -132,19 +132,24 @@ class StandbyUpkeep:
             each.attempt: known.get(each.attempt) or BlockCounters.of(Path(each.target)) for each in complete
         }
         try:
-            self._awaited = self._counters.copy()
+            self._turn_to(complete, throttle)
             outcomes = map_concurrently(partial(self._await, throttle=throttle), complete)
-            self._awaited = self._counters.copy()  # the small files go to all
-            self._conclude(complete, outcomes)
+            self._conclude(complete, outcomes, throttle)
         finally:
             self._awaited = {}
 
-    def _conclude(self, complete: list[StandbyLink], outcomes: list[_Outcome]) -> None:
+    def _turn_to(self, links: list[StandbyLink], throttle: Throttle) -> None:
+        """Begin the next part of a step. That is progress, so a disk is not blamed for the time of earlier parts."""
+        throttle.spend(1)
+        self._awaited = {each.attempt: self._counters[each.attempt] for each in links}
+
+    def _conclude(self, complete: list[StandbyLink], outcomes: list[_Outcome], throttle: Throttle) -> None:
         for standby, outcome in zip(complete, outcomes, strict=True):
             problem = outcome.problem
             if outcome.is_last:
                 self._next_files.pop(standby.attempt, None)
             if outcome.is_active and not problem:
+                self._turn_to([standby], throttle)
                 try:
                     problem = self._verify_files(standby)
                 except (OSError, StoreError) as error:
@@ -155,6 +160,7 @@ class StandbyUpkeep:
                 reason = f"the standby in {standby.target} {problem}; a new one will be created"
                 self._log.write("error", "standby failed", reason=reason)
         if self._own_files.step([*small_files(self._directory.root), *sorted(self._directory.secrets.glob("*"))]):
+            self._turn_to(complete, throttle)
             self._server_files().copy_changes()
 
     def _server_files(self) -> ServerFiles:

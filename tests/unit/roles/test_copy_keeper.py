@@ -118,14 +118,62 @@ def test_upkeep_gets_more_time_while_every_disk_that_it_waits_for_is_writing(
     call = keeper.job._call
     try:
         wait_until(lambda: len(waiting) == 2)
-        while keeper.job._call is call and keeper.now <= 2 * BUSY_WAIT_FACTOR * COPY_STUCK_SECONDS_MAX:
-            keeper.job.poll()
-            keeper.now += 1
+        assert seconds_until_abandoned(keeper) == periods * COPY_STUCK_SECONDS_MAX
     finally:
         released.set()
         wait_until(lambda: call.is_ready and keeper.job._call.is_ready)
         keeper.close()
-    assert keeper.now - 1 == periods * COPY_STUCK_SECONDS_MAX
+
+
+def seconds_until_abandoned(keeper: Keeper, seconds_max: float = 2 * BUSY_WAIT_FACTOR * COPY_STUCK_SECONDS_MAX):
+    """Poll every second. Returns None if the step is still awaited after `seconds_max`."""
+    call, began = keeper.job._call, keeper.now
+    while keeper.now - began <= seconds_max:
+        keeper.job.poll()
+        if keeper.job._call is not call:
+            return keeper.now - began
+        keeper.now += 1
+    return None
+
+
+@pytest.mark.parametrize(("busy", "periods"), [(0, 1), (1, BUSY_WAIT_FACTOR)])
+def test_verifying_a_standby_has_its_own_time_and_depends_on_its_disk_alone(
+    machine, monkeypatch, busy_disks, busy, periods
+):
+    first = read_link(machine.directory.database).standbys[0]
+    busy_disks.add(Path(first.target))
+    keeper, applied, verifying, verified = Keeper(machine, StandbyUpkeep), *(threading.Event() for _ in range(3))
+    monkeypatch.setattr(
+        standby_upkeep, "_apply_and_verify", lambda one, *_: (one.attempt != first.attempt or applied.wait()) and ""
+    )
+    monkeypatch.setattr(StandbyUpkeep, "_verify_files", lambda *_: verifying.set() or (verified.wait() and ""))
+    keeper.job.poll()
+    call = keeper.job._call
+    try:
+        wait_until(lambda: list(keeper.job._task.completed_writes()) == [first.attempt])
+        assert seconds_until_abandoned(keeper, 2 * COPY_STUCK_SECONDS_MAX) is None
+        if not busy:
+            busy_disks.clear()
+        applied.set()
+        wait_until(verifying.is_set)
+        assert seconds_until_abandoned(keeper) == periods * COPY_STUCK_SECONDS_MAX
+    finally:
+        applied.set()
+        verified.set()
+        wait_until(lambda: call.is_ready and keeper.job._call.is_ready)
+        keeper.close()
+
+
+def test_a_disk_that_writes_now_and_then_does_not_excuse_one_that_hangs():
+    keeper, released = Mock(now=0), threading.Event()
+    task = Mock(step=lambda _: released.wait(), completed_writes=lambda: {1: 0, 2: keeper.now // 10})
+    keeper.job = copy_keeper._Job(task, Mock(), lambda: keeper.now)
+    keeper.job.poll()
+    try:
+        assert seconds_until_abandoned(keeper) == COPY_STUCK_SECONDS_MAX
+    finally:
+        released.set()
+        keeper.job._thread.close()
 
 
 @pytest.mark.parametrize(
