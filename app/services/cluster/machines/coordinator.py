@@ -30,7 +30,7 @@ from app.core.placement.group_assignment import host_losses_survived
 from app.ports.cluster import ManagerNode
 from app.services.cluster.catch_up import RESTART_WAIT_SECONDS_MAX, RestartWait
 from app.services.cluster.changes import ClusterChanges, DeviceChanges, DeviceSelection
-from app.services.cluster.last_copies import NOT_SWEPT, risk_of_loss, working_devices
+from app.services.cluster.last_copies import NOT_SWEPT, is_given_up, risk_of_loss, working_devices
 from app.services.cluster.long_outages import weak_objects
 from app.services.cluster.machines.admission import require_machine, require_roster
 from app.services.cluster.machines.connections import why_too_old, why_unconnected
@@ -347,24 +347,36 @@ def _why_kept(view: MachinesView, machine: Machine, absent: Sequence[int], refus
     kept = f"the former devices of {machine.name} are kept"
     if not view.roster.is_spread or is_converting or refusal.message == NOT_SWEPT:
         return f"{kept} until the objects have been copied to three machines, and compared"
-    if not has_failed and _depends_on_former_profiles(view, absent):
+    if _depends_on_former_profiles(view, absent):
         return (
             f"{kept} until `zapfs admin cluster profiles` shows the former profiles as retired; no action is required "
             "unless these still have objects, which `zapfs admin cluster profile CLASS PROFILE --convert` converts"
         )
     command = f"zapfs admin cluster remove-devices {' '.join(map(str, absent))} --lost"
+    down = ", ".join(other.name for other in view.roster.machines if _lacks_devices(view, other))
+    first = f"First bring back the devices of {down} that are down. If that is not enough, mount" if down else "Mount"
     return (
-        f"{kept}, because objects may need them; `zapfs fsck` lists those that do. Mount the old disks in "
+        f"{kept}, because objects may need them; `zapfs fsck` lists those that do. {first} the old disks in "
         f"{machine.name}, or to give them up, run `{command}`"
     )
 
 
+def _lacks_devices(view: MachinesView, machine: Machine) -> bool:
+    """Whether a device that may return is down."""
+    excused = {*working_devices(view.health), *machine.former_devices}
+    return any(device.number not in excused and not is_given_up(device) for device in view.devices_of(machine))
+
+
 def _depends_on_former_profiles(view: MachinesView, absent: Sequence[int]) -> bool:
-    """Whether the devices could be removed if only the profiles in force had chunks."""
+    """Whether the devices could be removed if only the profiles in force had chunks, and a conversion can bring that
+    about."""
     placement = view.state.placement
     former = placement.profiles.keys() - placement.classes.values()
+    classes = {profile.storage_class for profile in placement.profiles_in_use() if profile.number in former}
+    if any(conversion.failed and conversion.storage_class in classes for conversion in placement.conversions):
+        return False
     devices = [placement.devices[number] for number in absent]
-    return not risk_of_loss(replace(placement, retired=tuple(former)), view.health, devices)
+    return risk_of_loss(replace(placement, retired=tuple(former)), view.health, devices) in ("", NOT_SWEPT)
 
 
 def _forget_reused_profiles(view: MachinesView) -> Roster | None:

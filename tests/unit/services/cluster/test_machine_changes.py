@@ -2,6 +2,7 @@
 
 import random
 import re
+from dataclasses import replace
 from unittest.mock import Mock
 
 import pytest
@@ -10,11 +11,12 @@ from app.adapters.cluster.state_file import StateCodec
 from app.cli.admin import node_commands
 from app.cli.admin.node_commands import format_machines
 from app.cli.admin.spec import ServerUnavailable
-from app.core.cluster.commands import PutProfile, PutRoster, RegisterNode
+from app.core.cluster.commands import PutConversion, PutProfile, PutRoster, RegisterNode
 from app.core.cluster.machines import ANNOUNCED, RESIGNING, VOTING, Machine, Roster
 from app.core.errors import CommandRefused
 from app.core.health import codes
 from app.core.health.verdict import Verdict
+from app.core.placement.cluster_map import Conversion
 from app.operations.node.data_dir import CannotStart
 from tests.support.cluster.simulated_machines import SimulatedCluster
 from tests.support.console_cluster import ConsoleCluster
@@ -180,7 +182,9 @@ def test_devices_of_a_replaced_machine_with_several_fragments_are_removed_once_r
     assert_highly_available(cluster)
 
 
-def test_giving_up_devices_is_not_advised_while_only_a_former_profile_keeps_them():
+@pytest.fixture
+def replaced():
+    """b was replaced after a change from three copies to erasure coding."""
     cluster = SimulatedCluster(devices=4)
     for name in "bc":
         cluster.join(name, devices=4)
@@ -190,8 +194,47 @@ def test_giving_up_devices_is_not_advised_while_only_a_former_profile_keeps_them
     cluster.stop("b")
     cluster.join("b", cluster.token(replaces="b"), devices=4)
     cluster.run()
-    assert "shows the former profiles as retired; no action is required" in cluster.roster.waiting_for
-    assert "--lost" not in cluster.roster.waiting_for
+    return cluster
+
+
+def end_conversion(cluster, storage_class="STANDARD", **result):
+    number = max(each.number for each in cluster.placement.conversions) + 1
+    cluster.apply(PutConversion, Conversion(storage_class, number))
+    cluster.apply(PutConversion, Conversion(storage_class, number, finished=True, **result))
+
+
+def fail_in_another_class(cluster):
+    cluster.changes.put_profile("OTHER", {"data": 5, "parity": 4})
+    end_conversion(cluster, "OTHER", failed=1, problem="unreadable")
+
+
+@pytest.mark.parametrize(
+    "event",
+    [
+        lambda cluster: None,
+        lambda cluster: setattr(cluster, "counts", replace(cluster.counts, unswept=1)),
+        lambda cluster: end_conversion(cluster, problem="it was cancelled"),
+        fail_in_another_class,
+    ],
+    ids=["none", "pending sweep", "cancelled conversion", "failure in another class"],
+)
+def test_giving_up_devices_is_not_advised_while_only_a_former_profile_keeps_them(replaced, event):
+    event(replaced)
+    replaced.run()
+    assert "shows the former profiles as retired; no action is required" in replaced.roster.waiting_for
+    assert "--lost" not in replaced.roster.waiting_for
+
+
+def test_giving_up_devices_is_advised_if_their_objects_could_not_be_converted(replaced):
+    end_conversion(replaced, failed=1, problem="unreadable")
+    replaced.run()
+    assert "Mount the old disks in b, or to give them up" in replaced.roster.waiting_for
+
+
+def test_another_machine_that_is_down_is_named_before_giving_up_devices(replaced):
+    replaced.stop("c")
+    replaced.run()
+    assert re.search("First bring back the devices of c that are down.*--lost", replaced.roster.waiting_for)
 
 
 def test_disks_that_were_moved_into_the_replacement_stay_in_service(three):
