@@ -160,13 +160,20 @@ def broker(path):
     return parse_broker_url(f"rediss://localhost?list=l&ca={path}")
 
 
+def trusting(**authorities):
+    """Like the real clients, it demands no extensions. `ssl.create_default_context` does since Python 3.13."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.load_verify_locations(**authorities)
+    return context
+
+
 def from_path(path):
     with rewritten_files(broker(path)) as (ca, _):
-        return ssl.create_default_context(cafile=ca)
+        return trusting(cafile=ca)
 
 
 def as_earlier_release(stored):
-    return ssl.create_default_context(cadata=stored)
+    return trusting(cadata=stored)
 
 
 def from_remote_command(path):
