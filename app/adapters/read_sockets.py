@@ -19,6 +19,7 @@ from app.core import limits
 from app.core.model import BlobId
 from app.core.read_holds import ReadHold, decode_reads, encode_reads, split_ids
 from app.ports.storage import ReadTracker
+from app.runtime.presence import exists
 from app.runtime.telemetry.tolerated import warn_on_error
 
 _SUFFIX: Final = ".sock"  # follows the process id
@@ -87,7 +88,7 @@ def _ask(request: bytes, path: Path) -> list[ReadHold] | None:
             with _address(path) as address:
                 connection.connect(address)
         except (ConnectionRefusedError, FileNotFoundError):  # the process has ended, or is about to listen
-            if not Path("/proc", path.stem).exists():
+            if not exists(Path("/proc", path.stem)):
                 path.unlink(missing_ok=True)
             return []
         connection.sendall(request)

@@ -15,6 +15,7 @@ from app.adapters.worker_columns import USED, WorkerColumns
 from app.core.limits import RATE_CELLS
 from app.core.read_holds import NO_READ_MS
 from app.runtime.durable_files import write_volatile
+from app.runtime.presence import exists
 
 
 class MappedCounters:
@@ -102,7 +103,7 @@ class OldestReads:
         for entry in self._directory.iterdir():
             if not entry.name.isdigit():
                 continue
-            if not Path("/proc", entry.name).exists():
+            if not exists(Path("/proc", entry.name)):
                 entry.unlink(missing_ok=True)
                 continue
             try:

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from app.runtime.memory_file import create_memory_file
+from app.runtime.presence import exists
 
 USED: Final = 1
 """The word with the number of columns used so far."""
@@ -80,7 +81,7 @@ class WorkerColumns:
         with self.locked():
             for column in range(self._columns):
                 pid = self.words[_PIDS + column]
-                if pid in (0, os.getpid()) or not Path("/proc", str(pid)).exists():
+                if pid in (0, os.getpid()) or not exists(Path("/proc", str(pid))):
                     self.words[_PIDS + column] = os.getpid()
                     self.words[USED] = max(self.words[USED], column + 1)
                     return column

@@ -25,6 +25,7 @@ from app.operations.node import data_dir, server_places
 from app.operations.node.data_dir import MARKER, CannotStart, DataDir, DataDirInUse
 from app.operations.node.server_places import Survey, survey_places
 from app.runtime.durable_files import sync_directory
+from app.runtime.presence import exists
 from app.runtime.process import act_as_owner
 from migrations.run import MigrationError, load_migrations
 
@@ -37,12 +38,12 @@ def run(given: argparse.Namespace, settings: Settings) -> int:
         survey = survey_places(settings, is_accepting=given.verb == "accept")
         if survey.original is not None:
             raise CannotStart(f"{settings.data_dir} is a copy of {survey.original}; start `zapfs server` on it first")
-        if not (survey.present or survey.witnesses or (settings.data_dir / MARKER).exists()):
+        if not (survey.present or survey.witnesses or exists(settings.data_dir / MARKER)):
             raise CannotStart(
                 f"{settings.data_dir} is not the data directory of a server; specify the server's --data-dir and "
                 "--devices, or its --config"
             )
-        act_as_owner(next((path for path in (*survey.copies, *survey.present.values()) if path.exists()), Path("/")))
+        act_as_owner(next((path for path in (*survey.copies, *survey.present.values()) if exists(path)), Path("/")))
         return _status(settings, survey) if given.verb == "status" else _accept(given, settings, survey)
     except (CannotStart, MigrationError, StoreError) as error:
         print_error(str(error))
@@ -52,7 +53,7 @@ def run(given: argparse.Namespace, settings: Settings) -> int:
 
 
 def _status(settings: Settings, survey: Survey) -> int:
-    if not (survey.primary / MARKER).exists():
+    if not exists(survey.primary / MARKER):
         return int(print_checks(check_server(settings, survey, is_running=False)))
     with data_dir.inspect_data_dir(survey.primary) as alone:
         return int(print_checks(check_server(settings, survey, is_running=not alone)))
@@ -106,7 +107,7 @@ def _directory_to_use(survey: Survey, source: Path | None) -> Path:
     """Where the accepted database will be. It stays on its disk while that of the data directory is not mounted."""
     home = survey.configured[0]
     if source is None:
-        is_stranger = DataDir(home).database.exists() and not survey.place_at(home)
+        is_stranger = exists(DataDir(home).database) and not survey.place_at(home)
         return survey.primary if survey.primary in survey.copies and not is_stranger else home
     if server_places.is_unmounted(survey, home):
         return next((path for path in survey.present.values() if source.is_relative_to(path)), home)
@@ -114,7 +115,7 @@ def _directory_to_use(survey: Survey, source: Path | None) -> Path:
 
 
 def _require_usable(database: Path, *, force: bool) -> None:
-    if not database.exists() or not database.stat().st_size or (database.parent / INCOMPLETE).exists():
+    if not exists(database) or not database.stat().st_size or exists(database.parent / INCOMPLETE):
         raise CannotStart(
             f"{database} is missing or empty. Select another copy with --from (`zapfs database status` lists them), "
             "or abandon all objects with --empty"

@@ -12,6 +12,7 @@ from app.cli.output import print_error, print_lines
 from app.cli.system_files import ACTIVE_RELEASE, run_program
 from app.operations.node.data_dir import CannotStart
 from app.runtime.durable_files import sync_file_system
+from app.runtime.presence import exists, is_symlink
 
 _COMMAND: Final = Path("/usr/local/bin/zapfs")
 _SERVER_SETTINGS: Final = Path("/etc/zapfs/server.toml")
@@ -49,17 +50,17 @@ def run() -> int:
 def _check_system() -> None:
     if os.geteuid() != 0:
         raise CannotStart(f"installing the units requires root. Run `sudo {sys.argv[0]} install`")
-    if not Path("/run/systemd/system").exists():
+    if not exists(Path("/run/systemd/system")):
         raise CannotStart("systemd does not run on this machine. Start `zapfs server` with its own service manager")
 
 
 def _check_installation(prefix: Path) -> None:
-    if sys.prefix == sys.base_prefix or not (prefix / "bin/zapfs").exists():
+    if sys.prefix == sys.base_prefix or not exists(prefix / "bin/zapfs"):
         raise CannotStart(f"ZapFS is not installed in a virtual environment. {_ELSEWHERE}")
     for path in (prefix, Path(sys.executable).resolve(), system_files.shipped_directory()):
         if hidden := system_files.hidden_parent(path):
             raise CannotStart(f"the services have no access to {hidden}, which contains {path}. {_ELSEWHERE}")
-    if ACTIVE_RELEASE.exists() and not ACTIVE_RELEASE.is_symlink() and ACTIVE_RELEASE.resolve() != prefix:
+    if exists(ACTIVE_RELEASE) and not is_symlink(ACTIVE_RELEASE) and ACTIVE_RELEASE.resolve() != prefix:
         raise CannotStart(f"{ACTIVE_RELEASE} is another installation. Stop its services, and move it elsewhere")
 
 
@@ -100,7 +101,7 @@ def _check_as_user(prefix: Path) -> None:
 def _activate(prefix: Path) -> None:
     shipped = system_files.shipped_directory()
     system_files.install_units(sorted(unit.name for unit in shipped.glob("*.service")))
-    if not _SERVER_SETTINGS.exists():
+    if not exists(_SERVER_SETTINGS):
         system_files.install_file("server.toml", _SERVER_SETTINGS)
     if ACTIVE_RELEASE.resolve() != prefix:
         ACTIVE_RELEASE.parent.mkdir(parents=True, exist_ok=True)

@@ -4,7 +4,6 @@ import multiprocessing
 import sqlite3
 import sys
 from contextlib import closing
-from pathlib import Path
 
 from app.adapters.minio_volume.drive import MinioDrive
 from app.adapters.minio_volume.index import VolumeIndex, is_current
@@ -22,6 +21,7 @@ from app.operations.node import server_places
 from app.operations.node.data_dir import MARKER, CannotStart, DataDir, inspect_data_dir
 from app.operations.storage import stores
 from app.ports.metadata import MetadataStore
+from app.runtime.presence import exists
 from app.runtime.process import act_as_owner
 from app.services.bucket_migration.worker import FORCED, read_progress
 from roles.jobs.takeover import LEFT_BEHIND, SESSIONS, begun_takeover, changes_in_minio, remark_lines
@@ -33,7 +33,7 @@ def delete(settings: Settings, *, force: bool) -> int:
     drive = MinioDrive(volume or settings.data_dir.parent)
     try:
         if volume is None or not any(
-            map(Path.exists, (drive.system, volume / BEING_DELETED, settings.data_dir / MINIO_INDEX))
+            map(exists, (drive.system, volume / BEING_DELETED, settings.data_dir / MINIO_INDEX))
         ):
             raise CannotStart(
                 f"there are no files of MinIO beside {settings.data_dir}; name the volume in --data-dir, or in "
@@ -70,15 +70,15 @@ def _verify(settings: Settings, drive: MinioDrive, *, force: bool) -> None:
 
 def _check_copy(settings: Settings, drive: MinioDrive, force: bool) -> int:
     try:
-        survey = VolumeSurvey(drive).run() if drive.system.exists() else None
+        survey = VolumeSurvey(drive).run() if exists(drive.system) else None
         activity, in_use = drive.activity(), server_places.with_database(settings)
         act_as_owner(in_use.data_dir / MARKER)
         with inspect_data_dir(in_use.data_dir) as alone:
-            if not (in_use.metadata_url or DataDir(in_use.data_dir).database.exists()):
+            if not (in_use.metadata_url or exists(DataDir(in_use.data_dir).database)):
                 raise CannotStart("the database is missing; see `zapfs database status`")
             with closing(stores.read_metadata(in_use, is_in_use=not alone)) as store:
                 _require_complete(store, survey, force=force)
-        if not (survey or force or (drive.root / BEING_DELETED).exists()):
+        if not (survey or force or exists(drive.root / BEING_DELETED)):
             raise CannotStart(
                 f"{drive.system} is missing, so the files cannot be compared with the copy. Check that {drive.root} is "
                 "the volume, and pass --force to delete the objects that still have the versions that were taken over"

@@ -11,6 +11,7 @@ import app
 from app.cli.output import print_error
 from app.operations.node.data_dir import CannotStart
 from app.runtime.durable_files import make_directory, write_durably
+from app.runtime.presence import exists, is_symlink
 
 UNITS: Final = Path("/etc/systemd/system")
 ACTIVE_RELEASE: Final = Path("/opt/zapfs/.venv")
@@ -24,12 +25,12 @@ _APPARMOR: Final = Path("/etc/apparmor.d")
 def shipped_directory() -> Path:
     """The units and their companions, in a checkout or an installation."""
     checkout = Path(app.__file__).parent.parent / "deploy" / "systemd"
-    return checkout if checkout.exists() else Path(sys.prefix, "share", "zapfs", "systemd")
+    return checkout if exists(checkout) else Path(sys.prefix, "share", "zapfs", "systemd")
 
 
 def is_packaged() -> bool:
     """Whether this program belongs to the Debian package."""
-    return Path(sys.prefix, "share", "zapfs", "debian-package").exists()
+    return exists(Path(sys.prefix, "share", "zapfs", "debian-package"))
 
 
 def hidden_parent(path: Path) -> str:
@@ -41,9 +42,9 @@ def install_units(names: Iterable[str]) -> None:
     """Install units, and what they need from needrestart and AppArmor. Raises CannotStart, OSError."""
     for name in names:
         install_file(name, UNITS / name)
-    if _NEEDRESTART.exists():
+    if exists(_NEEDRESTART):
         install_file("zapfs.needrestart.conf", _NEEDRESTART / "zapfs.conf")
-    if _APPARMOR.exists():
+    if exists(_APPARMOR):
         install_file("zapfs-apparmor", _GENERATOR, mode=0o755)
         install_file("zapfs.apparmor", _APPARMOR / "abstractions/mysql.d/zapfs")
         _reload_profile(_APPARMOR / "mariadbd")
@@ -52,9 +53,9 @@ def install_units(names: Iterable[str]) -> None:
 def install_file(name: str, target: Path, mode: int = 0o644) -> None:
     """A file with other contents may have been edited, so a copy of it is kept. Raises OSError."""
     content = (shipped_directory() / name).read_bytes()
-    if target.is_symlink() and target.resolve() == Path("/dev/null"):  # an operator has masked it
+    if is_symlink(target) and target.resolve() == Path("/dev/null"):  # an operator has masked it
         return
-    if target.exists():
+    if exists(target):
         present = target.read_bytes()
         if present == content:
             return
@@ -75,7 +76,7 @@ def run_program(*command: str) -> str:
 
 
 def _reload_profile(profile: Path) -> None:
-    if not (profile.exists() and shutil.which("aa-enabled")):
+    if not (exists(profile) and shutil.which("aa-enabled")):
         return
     if subprocess.run(["aa-enabled", "--quiet"], check=False).returncode == 0:  # noqa: S607
         run_program("apparmor_parser", "--replace", "--skip-read-cache", "--write-cache", str(profile))

@@ -14,6 +14,7 @@ from typing import Final
 from app.config import values as form
 from app.core.limits import SECRET_FILE_BYTES_MAX
 from app.core.typed_text import decode_text, parse_secret
+from app.runtime.presence import exists
 
 FILE_SUFFIX: Final = "_file"
 CREDENTIALS_VARIABLE: Final = "CREDENTIALS_DIRECTORY"
@@ -49,7 +50,7 @@ def read_systemd_credentials(environ: Mapping[str, str], secrets: Iterable[str],
     layer: SettingsLayer = {}
     for name in secrets if directory else ():
         path = Path(str(directory)) / name
-        if path.exists():
+        if exists(path):
             try:
                 secret = read_secret_file(path, private=False, name=name)
                 if secret:

@@ -10,6 +10,7 @@ from app.config import values as form
 from app.config.settings import Settings
 from app.runtime.minio_drives import HIDDEN, MINIO_SYSTEM
 from app.runtime.new_directories import is_litter
+from app.runtime.presence import is_dir, is_file
 
 MINIO_INDEX: Final = "minio-index.db"
 """In the data directory, from the start of a takeover until MinIO's files are deleted."""
@@ -34,7 +35,7 @@ def choose_data_dir(volume: Path) -> Path:
     if volume.name == HIDDEN or find_data_dir(volume) != volume:
         return find_data_dir(volume)
     try:
-        is_new = not any((volume / name).is_file() for name in _OWN_FILES) and all(map(_is_empty, _folders(volume)))
+        is_new = not any(is_file(volume / name) for name in _OWN_FILES) and all(map(_is_empty, _folders(volume)))
     except FileNotFoundError:
         is_new = not os.path.lexists(volume)
     except OSError:  # the start reports the cause
@@ -68,7 +69,7 @@ def _remedy(settings: Settings) -> str:
 
 
 def _folders(volume: Path) -> list[Path]:
-    return sorted(one for one in volume.iterdir() if one.name[0] != "." and not is_litter(one.name) and one.is_dir())
+    return sorted(one for one in volume.iterdir() if one.name[0] != "." and not is_litter(one.name) and is_dir(one))
 
 
 def _is_empty(folder: Path) -> bool:

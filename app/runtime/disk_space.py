@@ -16,6 +16,7 @@ from typing import Final
 
 from app.runtime import mounts
 from app.runtime.durable_files import sync_directory
+from app.runtime.presence import exists, is_dir
 
 EXT4_MAGIC: Final = 0xEF53
 XFS_MAGIC: Final = 0x58465342
@@ -108,7 +109,7 @@ def disable_copy_on_write(path: Path) -> None:
     Only an empty file can be changed, so another one is replaced by a copy and must not be open. Does nothing if the
     path is missing or the copy does not fit. Raises OSError.
     """
-    if mounts.file_system_type(path.resolve()) != "btrfs" or not path.exists() or _set_no_cow(path) or path.is_dir():
+    if mounts.file_system_type(path.resolve()) != "btrfs" or not exists(path) or _set_no_cow(path) or is_dir(path):
         return
     copy = path.with_name(f"{path.name}.tmp")
     try:

@@ -6,6 +6,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from app.runtime.presence import exists
+
 FSTAB: Final = Path("/etc/fstab")
 MOUNTS: Final = Path("/proc/self/mounts")
 UNITS: Final = Path("/etc/systemd/system")
@@ -103,7 +105,7 @@ def may_be_shared(path: Path) -> bool:
 
 def nearest_existing(path: Path) -> Path:
     """The path itself, or its nearest parent that exists."""
-    return next(one for one in (path, *path.parents) if one.exists())
+    return next(one for one in (path, *path.parents) if exists(one))
 
 
 def file_system(path: Path) -> int:

@@ -10,6 +10,7 @@ from typing import Final, TypeVar
 from app.core import pem
 from app.core.limits import MIB
 from app.runtime.memory_file import memory_path
+from app.runtime.presence import is_file
 
 T = TypeVar("T")
 _FILE_BYTES_MAX: Final = 16 * MIB  # the authorities of a system take less than 1 MiB
@@ -95,7 +96,7 @@ def read_authority_folder(folder: Path) -> str:
         has_certificate = any(not block.is_key for block in pem.read_blocks(content))
         return parse_further_authorities(content) if has_certificate else ""
 
-    return "".join(read_file(path, parse) for path in sorted(folder.glob("*")) if path.is_file())
+    return "".join(read_file(path, parse) for path in sorted(folder.glob("*")) if is_file(path))
 
 
 def parse_identity(content: bytes) -> str:

@@ -9,6 +9,7 @@ from typing import Final
 
 from app.core.placement.shared_disks import Backing, failure_domains
 from app.runtime import mounts
+from app.runtime.presence import exists
 
 SYSFS: Final = Path("/sys")
 _VIRTUAL_PATH: Final = re.compile(r"/virtual/block/|/virtio\d|/vbd-|/session\d|/rport-|/rbd/|nvme-fabrics|VMBUS")
@@ -70,7 +71,7 @@ def _btrfs_devices(source: str) -> list[Path]:
 
 def _disks_below(device: Path) -> Iterator[Path]:
     device = device.resolve()
-    lower = [device.parent] if (device / "partition").exists() else list(device.glob("slaves/*"))
+    lower = [device.parent] if exists(device / "partition") else list(device.glob("slaves/*"))
     for each in lower:
         yield from _disks_below(each)
     if not lower:

@@ -24,6 +24,7 @@ from app.operations.node.data_dir import DataDir
 from app.ports.nodes import GATEWAY, MANAGER, AdminNode
 from app.runtime.durable_files import write_durably
 from app.runtime.local_http import connect_locally
+from app.runtime.presence import exists
 from app.runtime.telemetry.tolerated import warn_on_error
 from app.services.cluster.admin_nodes import KnownGateways
 from roles.admin import key_use
@@ -90,7 +91,7 @@ class _SavedGateways:
         self._saved = b"{}"
         self.known = KnownGateways(cluster.health, now_ms, b"")
         with warn_on_error("list of known gateways not read", OSError, ValueError):
-            if self._path.exists():
+            if exists(self._path):
                 self._saved = self._path.read_bytes()
                 self.known = KnownGateways(cluster.health, now_ms, self._saved)
 

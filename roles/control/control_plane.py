@@ -28,6 +28,7 @@ from app.operations.node.data_dir import DataDir, InvalidSetting, is_marked_fina
 from app.operations.storage import known_devices
 from app.ports.cluster import Cluster, Survivors
 from app.runtime.durable_files import make_directory, sync_directory, write_durably
+from app.runtime.presence import exists
 from app.services.cluster.backups import BackupCodec, Backups
 from app.services.cluster.disks import found_layout
 from app.services.cluster.rollout import finalize
@@ -52,9 +53,9 @@ def prepare_control_state(
     control state is restored from the backup, or gets the accounts of the seed file. `say` gets a line for each thing
     created. Returns the root credentials in force. Raises CannotStart, StoreError."""
     backup = settings.restore_from
-    cluster = StateFileWriter(directory.cluster, create=not directory.database.exists() or backup is not None)
+    cluster = StateFileWriter(directory.cluster, create=not exists(directory.database) or backup is not None)
     try:
-        if not cluster.state().accounts and directory.database.exists() and backup is None:
+        if not cluster.state().accounts and exists(directory.database) and backup is None:
             raise InvalidSetting(
                 f"{directory.cluster} has no accounts, because a restore did not finish: start again with restore_from"
             )
@@ -95,7 +96,7 @@ def _restore(
 ) -> None:
     """A setting cannot ask for consent, so restrictions that a standby still has are listed, and then undone."""
     directory = DataDir(settings.data_dir)
-    has_data = any(map(Path.exists, (directory.database, directory.device, directory.root / known_devices.FILE)))
+    has_data = any(map(exists, (directory.database, directory.device, directory.root / known_devices.FILE)))
     try:
         document = backup.read_bytes()
         state = BackupFormat(sealer).decode_any(document)
@@ -168,8 +169,8 @@ def apply_seed(cluster: Cluster, sealer: Sealer, sources: ClockAndIds, settings:
         return
     directory = DataDir(settings.data_dir).secrets
     pending, done, kept = directory / _PENDING_FILE, directory / _DONE_FILE, directory / KEYS_FILE
-    if not pending.exists() and (why_in_use(cluster.state()) or done.exists() or kept.exists()):
-        if not done.exists():
+    if not exists(pending) and (why_in_use(cluster.state()) or exists(done) or exists(kept)):
+        if not exists(done):
             with tolerating_full_disk():
                 write_durably(done, b"")
         return
@@ -177,7 +178,7 @@ def apply_seed(cluster: Cluster, sealer: Sealer, sources: ClockAndIds, settings:
     make_directory(directory, 0o700, parents=True)
     write_durably(pending, b"")
     if seeded.keys:
-        found = json.loads(kept.read_bytes()) if kept.exists() else {}
+        found = json.loads(kept.read_bytes()) if exists(kept) else {}
         found |= {
             whose: {"access_key": one.access_key, "secret_key": one.secret_key} for whose, one in seeded.keys.items()
         }

@@ -12,6 +12,7 @@ from app.core.cluster.state import MACHINES
 from app.operations.clock import new_id
 from app.operations.node.node_directory import NodeDirectory, write_received_roster
 from app.runtime.durable_files import write_shared
+from app.runtime.presence import exists
 
 
 class MachineLink:
@@ -49,7 +50,7 @@ class MachineLink:
         """To the database member, which may have to start without the managers."""
         path = self._directory.certificate_required_file
         is_required = requires_certificate(state.roster, state.machine_reports)
-        if is_required is None or is_required == path.exists():
+        if is_required is None or is_required == exists(path):
             return
         if is_required:
             write_shared(path, b"")

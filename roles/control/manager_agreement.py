@@ -13,6 +13,7 @@ from app.core.health import codes
 from app.core.health.conditions import Condition
 from app.operations.node.data_dir import DataDir
 from app.runtime.durable_files import write_durably, write_volatile
+from app.runtime.presence import exists
 
 CHECK_SECONDS: Final = 5.0  # while the node is new
 WATCH_SECONDS: Final = 60.0  # on gateways, always
@@ -40,7 +41,7 @@ class ManagerAgreement:
 
     def recheck(self, cluster_id: str) -> None:
         """Ask again if too few managers have responded so far. Raises as `admit`."""
-        if cluster_id and self._marker.exists() and self._is_confirmed(cluster_id):
+        if cluster_id and exists(self._marker) and self._is_confirmed(cluster_id):
             self._marker.unlink()
 
     def watch(self) -> None:
@@ -62,7 +63,7 @@ class ManagerAgreement:
             f"the listed managers belong to different clusters: {found}. Stop the manager that was bootstrapped by "
             "mistake, or correct the setting managers"
         )
-        if self._marker.exists():
+        if exists(self._marker):
             reason += f". This node has joined {cluster_id}; if that is the wrong one, empty its directories"
         write_volatile(self._directory.stop_reason, reason)
         raise Conflict(reason)

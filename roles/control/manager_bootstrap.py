@@ -35,6 +35,7 @@ from app.ports.cluster import Cluster
 from app.proto import control
 from app.proto import control_pb2 as pb
 from app.runtime.durable_files import delete_durably, make_directory, write_durably
+from app.runtime.presence import exists
 from app.services.cluster.control_plane import ControlPlane, ManagerMember
 from app.services.cluster.manager_succession import predecessors
 from app.services.kms import KmsKeys
@@ -68,14 +69,14 @@ def own_member(settings: Settings) -> ManagerMember:
 
 def raft_config(settings: Settings, member: ManagerMember) -> RaftConfig:
     """How to open the log. When this manager joins, a running one is asked for the others. Raises CannotStart."""
-    if not (settings.raft_dir / LOG_NAME).exists():
+    if not exists(settings.raft_dir / LOG_NAME):
         _check_listed_managers(settings)
     make_directory(settings.raft_dir, 0o700, parents=True)
     start = StartMode.RESUME
     peers: Mapping[str, str] = {}
     if settings.bootstrap:
         start, peers = StartMode.BOOTSTRAP, {member.node_id: member.raft_address}
-    elif settings.join_manager and (_joining_marker(settings).exists() or not any(settings.raft_dir.iterdir())):
+    elif settings.join_manager and (exists(_joining_marker(settings)) or not any(settings.raft_dir.iterdir())):
         start, peers = StartMode.JOIN, _raft_addresses(settings)
         write_durably(_joining_marker(settings), b"")
     return RaftConfig(
@@ -179,7 +180,7 @@ class ManagerBootstrap:
         if self._done:
             return
         settings = self._config.settings
-        if _joining_marker(settings).exists():
+        if exists(_joining_marker(settings)):
             self._join()
             delete_durably(_joining_marker(settings))
         if settings.bootstrap and self._authority.is_leader(self._member.node_id):

@@ -15,6 +15,7 @@ from app.operations.clock import now_ms
 from app.operations.node import server_places
 from app.operations.node.credentials import master_key_path, read_master_keys, undecryptable, unique_keys
 from app.operations.node.data_dir import DataDir
+from app.runtime.presence import exists
 from app.services.auth.viewers import ViewerSeal
 from app.services.kms import unopenable_reason
 from roles.node.process import WorkerProcess
@@ -28,7 +29,7 @@ def build_sealer(running: WorkerProcess, catch_up: Callable[[], object] = do_not
     config = running.config
     keys = Sealer(config.master_keys[0], os.urandom, config.master_keys[1:])
     path = master_key_path(config.settings, DataDir(config.settings.data_dir))
-    if not config.settings.iam_master_key and path.exists():
+    if not config.settings.iam_master_key and exists(path):
         copy = partial(running.offload.call, server_places.copied_files(config.settings, SECRETS))
         follow = MasterKeyWatcher(path, keys, running, copy, catch_up)
         running.run_every("master keys", MASTER_KEYS_CHECK_SECONDS, follow.step)

@@ -9,6 +9,7 @@ from app.core.cluster.upgrade import ROLLBACK_DAYS
 from app.operations.clock import trusted_date
 from app.operations.node.data_dir import DataDir, tolerating_full_disk
 from app.ports.metadata import MetadataStore
+from app.runtime.presence import exists
 from app.services.background.upgrade import Upgrade
 from app.services.cluster.rollout import Releases
 from app.services.context import CommandSubmitter
@@ -29,7 +30,7 @@ def start(
     started_s = monotonic()
     upgrade = Upgrade(commands, store, older_nodes, trusted_date, lambda: int((monotonic() - started_s) * 1000))
     same_release = DataDir(running.config.settings.data_dir).same_release
-    is_noted = same_release.exists()
+    is_noted = exists(same_release)
 
     def note_start() -> None:
         nonlocal is_noted

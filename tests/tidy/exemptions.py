@@ -54,3 +54,15 @@ SKIPS: dict[str, str] = {
     "tests/system/clients/test_applications.py": "s3fs needs FUSE, which containers lack; CI fails on skips",
 }
 """path of a test file -> reason"""
+
+NOT_PATHS: set[tuple[str, str]] = {
+    ("app/adapters/minio_volume/drive.py", "entry"),
+    ("app/adapters/raft/log.py", "journal"),
+    ("app/api/console/objects/contents.py", "info"),
+    ("app/backup/procedures/database_backups.py", "self._archive(repository)"),
+    ("app/backup/stores/database_archive.py", "self"),
+    ("app/backup/stores/files.py", "entry"),
+    ("app/cli/backup/database.py", "archive"),
+    ("app/config/volume.py", "entry"),
+}
+"""file and expression of objects that are no Path, but have a method such as `exists` or `is_dir`"""

@@ -59,6 +59,19 @@ def test_names_missing_in_conda_forge_and_uv_pythons_are_guarded():
     assert [name_of(path) for path in files() if re.search(RARE_NAMES, path.read_text())] == []
 
 
+def test_no_lookup_of_a_file_takes_an_error_for_absence():
+    """Since Python 3.14, these methods of Path return False on a disk that has failed. Use app.runtime.presence."""
+    found = {
+        (name_of(path), ast.unparse(node.value))
+        for path in files()
+        for node in nodes(path)
+        if isinstance(node, ast.Attribute)
+        and node.attr in ("exists", "is_dir", "is_file", "is_symlink")
+        and ast.unparse(node.value) != "os.path"
+    }
+    assert found == exemptions.NOT_PATHS
+
+
 def test_this_python_has_every_name_that_depends_on_its_build():
     """The qualification runs this with conda-forge's Python, which finds the names that RARE_NAMES lacks."""
     modules = {name: import_module(name) for name in ("errno", "fcntl", "mmap", "os", "resource", "select", "socket")}

@@ -12,6 +12,7 @@ from app.core.cluster import ClusterState
 from app.core.cluster.merging import is_same_key
 from app.core.cluster.state import DELETED
 from app.core.errors import Corrupt
+from app.runtime.presence import matching
 
 _SUFFIX: Final = ".replaced"
 
@@ -23,7 +24,7 @@ def set_aside(directory: Path, state: ClusterState) -> None:
 
 def paths_in(directory: Path) -> list[Path]:
     """The files that `set_aside` has written."""
-    return sorted(directory.glob(f"state-*{_SUFFIX}"))
+    return matching(directory, f"state-*{_SUFFIX}")
 
 
 def load(path: Path, current: ClusterState) -> ClusterState:

@@ -46,6 +46,7 @@ from app.core.placement.cluster_map import (
 )
 from app.core.typed_json import FromJson, from_json_reader, to_json
 from app.runtime.durable_files import sync_directory, write_synced
+from app.runtime.presence import exists
 
 _MAGIC: Final = b"zapfs-cluster "
 _HEAD_BYTES_MAX: Final = 128  # of the first line
@@ -341,7 +342,7 @@ def replace_file(path: Path, data: bytes, *, keep: bool = False) -> None:
     """Replace a file atomically and durably. `keep`: the old file stays as `previous_of(path)`. Raises OSError."""
     temporary = path.with_name(path.name + ".tmp")
     write_synced(temporary, data)
-    if keep and path.exists():
+    if keep and exists(path):
         link = path.with_name(path.name + ".kept")
         link.unlink(missing_ok=True)
         link.hardlink_to(path)

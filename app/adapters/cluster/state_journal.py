@@ -27,6 +27,7 @@ from app.core.cluster.key_deletion import destroyed_key_count
 from app.core.errors import Corrupt, LaterRelease, Missing, StoreError, Unavailable
 from app.core.limits import STATE_FILE_BYTES_PER_JOURNAL_BYTE, STATE_JOURNAL_BYTES_MIN
 from app.runtime.durable_files import write_whole
+from app.runtime.presence import exists
 from app.runtime.telemetry.tolerated import warn_on_error
 
 HEADER_BYTES: Final = 32
@@ -178,7 +179,7 @@ class StateJournal:
 
     def is_at(self, path: Path) -> bool:
         """Whether the open file is still the one at its path."""
-        return path.exists() and os.path.samestat(os.fstat(self._fd), path.stat())
+        return exists(path) and os.path.samestat(os.fstat(self._fd), path.stat())
 
     def _acknowledge(self) -> None:
         write_whole(self._fd, _END_FIELD.pack(self.end), len(_MAGIC))

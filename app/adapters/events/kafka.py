@@ -15,6 +15,7 @@ from app.adapters.events.broker_tls import rewritten_files
 from app.core import limits
 from app.core.errors import Unavailable
 from app.core.s3.event_targets import SASL_MECHANISMS, BrokerAddress
+from app.runtime.presence import exists
 
 _MESSAGE_MS_MAX: Final = limits.DELIVERY_SECONDS_MAX * 700
 """librdkafka gives up before its caller does, and so reports the reason."""
@@ -84,7 +85,7 @@ def _configuration(address: BrokerAddress, password: str, ca: str | None, cert: 
 def _system_authorities() -> str:
     """Where this system has its certificate authorities; librdkafka brings an OpenSSL of its own."""
     paths = ssl.get_default_verify_paths()
-    return next((path for path in (paths.cafile, paths.capath) if path and Path(path).exists()), "probe")
+    return next((path for path in (paths.cafile, paths.capath) if path and exists(Path(path))), "probe")
 
 
 def _object_name(message: bytes) -> bytes:

@@ -21,6 +21,7 @@ from app.core.errors import Corrupt
 from app.core.health.database_space import DatabaseSpace, member_space
 from app.runtime.durable_files import delete_durably, make_directory, sync_directory, sync_file_system, write_shared
 from app.runtime.mounts import missing_mount
+from app.runtime.presence import exists
 
 _TABLE_FILES: Final = ("ibdata1", "ib_logfile0", "*/*.ibd", "*/*.frm", "*/*.MA[DI]")
 _TRANSFER_FILES: Final = ("gvwstate.dat", "*sst_in_progress", "wsrep_sst.pid", "mariabackup.*.log")
@@ -56,17 +57,17 @@ class MemberDirectory:
     def examine(self) -> tuple[Data, MemberLineage]:
         """What the files say. Only a recovery shows whether INTACT and SINGLE data is usable."""
         try:
-            before = json.loads(self._joining.read_bytes()) if self._joining.exists() else {}
+            before = json.loads(self._joining.read_bytes()) if exists(self._joining) else {}
             is_joining = before.get("directory") == str(self.data.resolve())
             if is_joining and not all(
-                path.exists() for path in (self._marker, *map(self.data.joinpath, before["files"]))
+                exists(path) for path in (self._marker, *map(self.data.joinpath, before["files"]))
             ):
                 return Data.INCOMPLETE, MemberLineage()
-            if self._marker.exists():
+            if exists(self._marker):
                 return Data.INTACT, MemberLineage(**json.loads(self._marker.read_bytes()))
         except (ValueError, TypeError, AttributeError, KeyError):
             return Data.DAMAGED, MemberLineage()
-        if (self.data / "ibdata1").exists():
+        if exists(self.data / "ibdata1"):
             return Data.SINGLE, MemberLineage()
         return (Data.DAMAGED if self._entries() else Data.EMPTY), MemberLineage()
 
@@ -83,12 +84,12 @@ class MemberDirectory:
         """None deletes it."""
         if ballot is not None:
             write_shared(self._ballot, json.dumps(asdict(ballot)).encode())
-        elif self._ballot.exists():
+        elif exists(self._ballot):
             delete_durably(self._ballot)
 
     def is_joining(self) -> bool:
         """Whether the data may be newer than its marker."""
-        return self._joining.exists()
+        return exists(self._joining)
 
     def table_bytes(self) -> int:
         """About what a full copy transfers."""
@@ -100,7 +101,7 @@ class MemberDirectory:
 
     def space(self) -> DatabaseSpace:
         """Of the disk that has the data, or that will receive it."""
-        disk = shutil.disk_usage(next(path for path in (self.data, *self.data.parents) if path.exists()))
+        disk = shutil.disk_usage(next(path for path in (self.data, *self.data.parents) if exists(path)))
         return member_space(disk.free, disk.total)
 
     def begin_copy(self) -> None:
@@ -130,7 +131,7 @@ class MemberDirectory:
 
     def has_marker(self) -> bool:
         """It is the last file to be set aside, and a transfer never brings one."""
-        return self._marker.exists()
+        return exists(self._marker)
 
     def set_aside(self, name: str) -> Path:
         """Move the data into a new directory, and return that."""
@@ -175,4 +176,4 @@ class MemberDirectory:
         (self.data / "galera.cache").unlink(missing_ok=True)
 
     def _entries(self) -> list[Path]:
-        return [entry for entry in self.data.iterdir() if entry.name not in _IGNORED] if self.data.exists() else []
+        return [entry for entry in self.data.iterdir() if entry.name not in _IGNORED] if exists(self.data) else []

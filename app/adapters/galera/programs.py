@@ -13,6 +13,7 @@ from typing import Final
 from app.core.errors import Unavailable
 from app.core.limits import MARIADB_VERSION_MIN
 from app.core.mariadb_versions import series
+from app.runtime.presence import exists
 
 SERVER: Final = "mariadbd"
 _INSTALL: Final = "mariadb-install-db"
@@ -47,7 +48,7 @@ def find_program(name: str) -> str:
 
 def find_provider() -> Path | None:
     """Galera's library."""
-    return next((path for folder in _PROVIDERS if (path := Path(folder, "libgalera_smm.so")).exists()), None)
+    return next((path for folder in _PROVIDERS if exists(path := Path(folder, "libgalera_smm.so"))), None)
 
 
 def has_mariadb() -> bool:

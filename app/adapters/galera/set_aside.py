@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from app.core.health.database_space import DatabaseSpace, member_space
+from app.runtime.presence import is_dir, is_symlink
 
 FOLDER: Final = "set-aside"
 SPARE_SUFFIX: Final = "-spare"
@@ -66,4 +67,4 @@ def delete(path: Path) -> None:
 
 
 def _is_directory(path: Path) -> bool:
-    return path.is_dir() and not path.is_symlink()
+    return is_dir(path) and not is_symlink(path)

@@ -20,6 +20,7 @@ from app.adapters.minio_volume.metadata import (
 )
 from app.core.limits import MIB
 from app.runtime.new_directories import is_litter
+from app.runtime.presence import exists, is_dir
 
 SYSTEM: Final = ".minio.sys"
 METADATA: Final = "xl.meta"
@@ -53,7 +54,7 @@ class MinioDrive:
 
     def folders(self) -> list[str]:
         """The names of the directories that may be buckets, and of links whose target is a directory or missing."""
-        names = (one.name for one in self.root.iterdir() if one.is_dir() or not one.exists())
+        names = (one.name for one in self.root.iterdir() if is_dir(one) or not exists(one))
         return sorted(name for name in names if not name.startswith(".") and not is_litter(name))
 
     def object_path(self, bucket: str, key: str) -> str:

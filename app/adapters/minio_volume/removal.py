@@ -11,6 +11,7 @@ from typing import Final
 from app.adapters.minio_volume.drive import METADATA, MinioDrive, is_data_file, read_versions
 from app.adapters.minio_volume.index import VolumeIndex
 from app.runtime.durable_files import sync_directory, sync_file_system
+from app.runtime.presence import exists, is_dir, is_file, is_symlink
 
 BEING_DELETED: Final = ".minio.sys.deleting"
 """The name of .minio.sys during the removal, which can be repeated."""
@@ -20,7 +21,7 @@ _VERSION_FOLDER: Final = re.compile(r"[0-9a-f-]{36}")
 def remove_minio_files(drive: MinioDrive, index: VolumeIndex) -> list[str]:
     """Delete the objects that are still as `index` lists them. Returns the directories that remain. Raises OSError,
     Unreadable, sqlite3.Error."""
-    if drive.system.exists():
+    if exists(drive.system):
         drive.system.rename(drive.root / BEING_DELETED)
         sync_directory(drive.root)
     for bucket in sorted(index.buckets):
@@ -37,16 +38,16 @@ def remove_minio_files(drive: MinioDrive, index: VolumeIndex) -> list[str]:
             for folder, _, _ in os.walk(top, topdown=False):
                 _remove_if_empty(Path(folder))
     sync_file_system(drive.root)
-    if (drive.root / BEING_DELETED).exists():  # an operator may have moved .minio.sys away
+    if exists(drive.root / BEING_DELETED):  # an operator may have moved .minio.sys away
         shutil.rmtree(drive.root / BEING_DELETED)
     return drive.folders()
 
 
 def _remove_object(path: Path) -> None:
     for folder in path.iterdir():
-        if _VERSION_FOLDER.fullmatch(folder.name) and folder.is_dir() and not folder.is_symlink():
+        if _VERSION_FOLDER.fullmatch(folder.name) and is_dir(folder) and not is_symlink(folder):
             for file in folder.iterdir():
-                if is_data_file(file.name) and file.is_file():
+                if is_data_file(file.name) and is_file(file):
                     file.unlink()
             _remove_if_empty(folder)
     (path / METADATA).unlink()

@@ -23,6 +23,7 @@ from app.adapters.standby.page_sums import SUFFIX, PageSums
 from app.adapters.standby.wal_frames import PAGE_BYTES, frame_heads, log_bytes, page_checksum, page_offset
 from app.core.errors import Corrupt
 from app.core.lineage import Lineage
+from app.runtime.presence import exists
 
 _INDEX_INTERIOR: Final = 2
 _TABLE_INTERIOR: Final = 5
@@ -81,7 +82,7 @@ class DroppedCopy:
 
     def damage(self) -> str:
         """Compare all pages that are not in a log with their checksums. Returns the rest of a sentence, or ""."""
-        if not os.path.exists(f"{self._database}{SUFFIX}"):
+        if not exists(f"{self._database}{SUFFIX}"):
             return "has no page checksums"
         damaged = 0
         with closing(PageSums(self._database)) as sums, self._database.open("rb") as file:

@@ -24,6 +24,7 @@ from app.adapters.standby.writeback import read_from_disk
 from app.core.errors import Corrupt
 from app.runtime.abandonment import stop_if_abandoned
 from app.runtime.durable_files import sync_directory, write_whole
+from app.runtime.presence import exists
 
 _BLOCK_BYTES: Final = 64 << 10
 _HASH_BYTES: Final = 32
@@ -36,7 +37,7 @@ def create_folder(directory: Path) -> None:
     earlier = directory.with_name(f"{directory.name}.{INCOMPLETE}")
     stop_if_abandoned()
     shutil.rmtree(earlier, ignore_errors=True)
-    is_resumed = (directory / INCOMPLETE).exists()
+    is_resumed = exists(directory / INCOMPLETE)
     stop_if_abandoned()
     if is_resumed:
         directory.rename(earlier)

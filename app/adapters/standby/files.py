@@ -21,6 +21,7 @@ from app.core.limits import COPY_SECONDS_MAX
 from app.core.lineage import Witness
 from app.runtime.abandonment import stop_if_abandoned
 from app.runtime.durable_files import write_durably, write_whole
+from app.runtime.presence import exists, is_file, matching
 from app.runtime.side_thread import SideThread
 
 CONTROL_STATE: Final = "cluster"
@@ -143,7 +144,10 @@ class ServerFiles:
 
     def _removed_secrets(self, names: list[str]) -> list[_Change]:
         """Operators are advised to delete generated credentials, which must then leave the standbys too."""
-        gone = [name for name in names if not os.path.lexists(self._root / SECRETS / name)]
+        try:
+            gone = [name for name in names if not exists(self._root / SECRETS / name, follow_symlinks=False)]
+        except OSError:  # not the standby's fault; the next call reports it
+            return []
         return [_Change(SECRETS, name, (0, 0, 0), None) for name in gone if self._is_valid(f"{SECRETS}/{name}", None)]
 
     def _changes(self, copied: Mapping[tuple[str, str], Signature]) -> list[_Change]:
@@ -160,8 +164,8 @@ class ServerFiles:
         known = {CONTROL_STATE: CLUSTER_FILES, ROOT: _ROOT_FILES}.get(folder)
         if known is not None:
             return list(known)
-        found = (self._root / folder).glob("*")
-        return sorted(path.name for path in found if path.is_file() and not path.name.endswith(".tmp"))
+        found = matching(self._root / folder)
+        return sorted(path.name for path in found if is_file(path) and not path.name.endswith(".tmp"))
 
     def _read_change(self, folder: str, name: str, last: Signature | None) -> _Change | None:
         """None if the file has not changed. Of a journal that has grown, the new lines are enough."""

@@ -25,6 +25,7 @@ from app.core.errors import Corrupt
 from app.core.limits import COPY_AT_START_BYTES_MAX, MIB
 from app.core.lineage import Lineage, Witness, shortfall
 from app.runtime.durable_files import write_whole
+from app.runtime.presence import exists
 
 INCOMPLETE: Final = "incomplete"
 """A file beside a standby that is being created."""
@@ -90,7 +91,7 @@ def inspect_database(database: Path, witnesses: Sequence[Witness] = ()) -> Inspe
     pages if the last run noticed damage. Checksums that are missing or out of date are computed again."""
     found = Inspection(database)
     try:
-        if not database.exists() or (database.parent / INCOMPLETE).exists():
+        if not exists(database) or exists(database.parent / INCOMPLETE):
             return replace(found, problem="is missing")
         had_fault = bool(read_fault(database))
         if os.path.exists(link_path(database)):  # a standby has none, and is dropped when a write to it fails

@@ -22,6 +22,7 @@ from app.core.errors import Corrupt, LaterRelease
 from app.core.limits import PLACE_SECONDS_MAX
 from app.core.lineage import Witness
 from app.runtime.durable_files import sync_directory
+from app.runtime.presence import exists
 from app.runtime.side_thread import call_all
 from app.runtime.telemetry.tolerated import warn_on_error
 
@@ -145,7 +146,7 @@ def write_record(directory: Path, place: str, record: ServerRecord) -> None:
     spare.replace(path)
     sync_directory(directory)
     with warn_on_error("spare of the server record not kept", OSError, path=str(directory)):
-        replaced.replace(spare) if replaced.exists() else _overwrite(spare, data)
+        replaced.replace(spare) if exists(replaced) else _overwrite(spare, data)
 
 
 def _overwrite(path: Path, data: bytes) -> None:

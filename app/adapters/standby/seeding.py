@@ -28,6 +28,7 @@ from app.adapters.standby.page_scrub import STEP_PAGES, PageScrub
 from app.adapters.standby.wal_frames import PAGE_BYTES, page_checksum
 from app.core.errors import Corrupt, Unavailable
 from app.runtime.durable_files import sync_directory
+from app.runtime.presence import exists
 
 
 def seed_standby(
@@ -67,7 +68,7 @@ def seed_standby(
 def ship_commits(database: Path) -> None:
     """Complete what is committed; the caller holds the commit lock. Without a wal-index no process has the database
     open, and all of it is in its file."""
-    if Path(f"{database}-shm").exists():
+    if exists(Path(f"{database}-shm")):
         with closing(LogCopy(str(database), CopyLink(database))) as copy:
             copy.ship()
 

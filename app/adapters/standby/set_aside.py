@@ -1,7 +1,6 @@
 """Keeps files that ZapFS replaces in `set-aside/TIME/` of their directory. Only an operator deletes them."""
 
 import itertools
-import os
 from collections.abc import Iterable
 from datetime import UTC, datetime
 from pathlib import Path
@@ -9,6 +8,7 @@ from typing import Final
 
 from app.runtime.abandonment import stop_if_abandoned
 from app.runtime.durable_files import make_directory, sync_directory
+from app.runtime.presence import exists
 
 FOLDER: Final = "set-aside"
 
@@ -16,7 +16,7 @@ FOLDER: Final = "set-aside"
 def set_aside(directory: Path, names: Iterable[str], now_ms: int) -> Path | None:
     """Move those of `names` that exist into a new folder, durably; returns it, or None if none exists. A name may have
     one parent folder. Raises OSError."""
-    found = [name for name in names if os.path.lexists(directory / name)]
+    found = [name for name in names if exists(directory / name, follow_symlinks=False)]
     if not found:
         return None
     target = new_folder(directory, now_ms)
@@ -34,7 +34,7 @@ def new_folder(directory: Path, now_ms: int) -> Path:
     (directory / FOLDER).mkdir(mode=0o700, exist_ok=True)
     stamp = datetime.fromtimestamp(now_ms // 1000, UTC).strftime("%Y%m%dT%H%M%SZ")
     names = (f"{stamp}-{number}" if number else stamp for number in itertools.count())
-    target = next(path for name in names if not (path := directory / FOLDER / name).exists())
+    target = next(path for name in names if not exists(path := directory / FOLDER / name))
     target.mkdir(mode=0o700)
     sync_directory(directory / FOLDER)
     sync_directory(directory)

@@ -18,6 +18,7 @@ from app.core.limits import BUSY_WAIT_FACTOR, SPIN_UP_SECONDS_MAX
 from app.core.lineage import Witness
 from app.runtime.cached_io import write_cached
 from app.runtime.durable_files import sync_directory
+from app.runtime.presence import exists
 from app.runtime.side_thread import SideCall
 from app.runtime.stalls import BlockCounters, is_slow
 
@@ -45,7 +46,7 @@ def read_evidence(directory: Path) -> Evidence:
 
 def write_evidence(directory: Path, evidence: Evidence) -> None:
     """Write the lines that are not None, durably. Raises OSError."""
-    is_new = not (directory / WITNESS_FILE).exists()
+    is_new = not exists(directory / WITNESS_FILE)
     fd = open_witness(directory)
     try:
         for number, witness in enumerate(evidence):

@@ -20,6 +20,7 @@ from typing import Final
 from app.adapters.standby.page_sums import START_BYTES, SUFFIX, PageSums
 from app.adapters.standby.wal_frames import PAGE_BYTES, frame_heads, log_bytes, page_checksum
 from app.runtime.durable_files import write_whole
+from app.runtime.presence import exists
 
 _STEP_BYTES: Final = 4 << 20  # compared at once; a multiple of the size of a folio, which is evicted only as a whole
 
@@ -54,7 +55,7 @@ def reconcile_cache(database: Path, *, had_fault: bool) -> None:
         frames = frame_heads(file.fileno())
     if frames:
         _rewrite_differences(log, log_bytes(len(frames)), _any_page)
-    if sums.exists():
+    if exists(sums):
         with sums.open("rb", buffering=0) as file:  # no run syncs it, so its writeback errors are still unreported
             is_suspect = not _flush(file.fileno()) or had_fault
         size = sums.stat().st_size

@@ -28,6 +28,7 @@ from app.core.limits import MIB
 from app.core.model import BlobId
 from app.ports.storage import BlobName, DiskPosition
 from app.runtime import disk_space, page_cache
+from app.runtime.presence import exists
 
 MERGE_LOCK_BYTE = 0
 """The byte of a segment that deletions lock shared and a merge locks exclusively."""
@@ -411,4 +412,4 @@ def _adjacent_runs(records: list[Deletion]) -> list[list[Deletion]]:
 
 def _has_sources_left(device: DeviceFiles, head: SegmentHead) -> bool:
     """Whether a segment that this one replaces still exists. Readers may use either copy of a record until then."""
-    return any(os.path.exists(device.path(source)) for source in head.replaces)
+    return any(exists(device.path(source)) for source in head.replaces)

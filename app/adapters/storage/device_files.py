@@ -19,6 +19,7 @@ from app.core.limits import (
 )
 from app.runtime import disk_space
 from app.runtime.durable_files import sync_directory, write_durably
+from app.runtime.presence import exists
 
 MARKER = "device.json"
 SEGMENT_SUFFIX = ".seg"
@@ -101,7 +102,7 @@ class DeviceFiles:
 
     def has_segment(self, segment_id: int) -> bool:
         """Whether the file exists, committed or still merging. Raises OSError."""
-        return any(Path(self.path(segment_id, suffix)).exists() for suffix in (MERGING_SUFFIX, SEGMENT_SUFFIX))
+        return any(exists(Path(self.path(segment_id, suffix))) for suffix in (MERGING_SUFFIX, SEGMENT_SUFFIX))
 
     @contextmanager
     def open_for_update(self, segment_id: int, suffix: str = SEGMENT_SUFFIX) -> Iterator[int]:
@@ -132,7 +133,7 @@ class DeviceFiles:
         return _ids_in(self.pending, "")
 
     def is_pending(self, segment_id: int) -> bool:
-        return (self.pending / f"{segment_id:016x}").exists()
+        return exists(self.pending / f"{segment_id:016x}")
 
     def add_pending(self, segment_id: int) -> None:
         """Make a segment pending, durably. Raises OSError."""

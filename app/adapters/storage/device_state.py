@@ -22,6 +22,7 @@ from app.adapters.storage.device_files import DeviceFiles
 from app.adapters.storage.index_layers import FILES
 from app.adapters.storage.index_walk import SAVED_FILE
 from app.runtime.durable_files import sync_directory, write_whole
+from app.runtime.presence import exists
 
 OPEN: Final = "open"
 CLOSED: Final = "closed"
@@ -90,7 +91,7 @@ def is_small(device: DeviceFiles) -> bool:
 def stamp(device: DeviceFiles) -> str:
     """A checksum of the closed device: of the contents of a small index and the sizes of its segments, otherwise of
     modification times."""
-    paths = [path for name in FILES if (path := device.index / name).exists()]
+    paths = [path for name in FILES if exists(path := device.index / name)]
     if not is_small(device):
         return xxhash.xxh3_128_hexdigest(repr([path.stat().st_mtime_ns for path in (*paths, device.segments)]).encode())
     running = xxhash.xxh3_128(b"".join(path.read_bytes() for path in paths))

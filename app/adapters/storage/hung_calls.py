@@ -7,6 +7,8 @@ import os
 from collections.abc import Set
 from pathlib import Path
 
+from app.runtime.presence import exists
+
 
 class HungCalls:
     """An empty file `DEVICE.PID` for each device and process, in a directory that every start empties. Methods raise
@@ -29,7 +31,7 @@ class HungCalls:
         """Those of all processes. A killed process exists until its call returns."""
         found = set()
         for entry in self._directory.iterdir():
-            if Path("/proc", entry.suffix[1:]).exists():
+            if exists(Path("/proc", entry.suffix[1:])):
                 found.add(entry.stem)
             else:
                 entry.unlink(missing_ok=True)

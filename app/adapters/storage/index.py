@@ -40,6 +40,7 @@ from app.core.errors import Full, StoreError, Unavailable
 from app.core.limits import INDEX_PAGE_NAMES
 from app.core.model import BlobId
 from app.ports.storage import BlobName, DeviceSpace, GroupDigests
+from app.runtime.presence import is_symlink
 
 _ERRORS: Final = (lmdb.Error, struct.error, LookupError)
 _TOKENS: Final = b"tokens"  # of the last checkpoint, and of the journal when that checkpoint began
@@ -62,7 +63,7 @@ class Index:
         self.is_suspect = False
         self._device = device
         try:
-            self._is_on_device = not device.index.is_symlink()
+            self._is_on_device = not is_symlink(device.index)
             self._layers = IndexLayers(device.index)
         except (lmdb.Error, OSError) as error:
             raise self._failure(error, "opened") from error

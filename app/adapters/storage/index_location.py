@@ -22,6 +22,7 @@ from app.core.limits import INDEX_READERS_MAX, MIB, PLACE_SECONDS_MAX
 from app.runtime import disk_space
 from app.runtime.durable_files import make_directory, sync_directory, sync_file_system
 from app.runtime.new_directories import why_unsuitable
+from app.runtime.presence import exists, is_dir, is_symlink
 from app.runtime.side_thread import call_within
 
 _LOCK_BYTES: Final = 64 * (INDEX_READERS_MAX + 4)
@@ -34,10 +35,10 @@ def place_index(device: DeviceFiles, device_id: str, warn: Callable[[str], objec
     The name of an index elsewhere depends on the device's path, so that a copy of a device never uses the original's.
     """
     name, link = _own_name(device, device_id), device.index
-    if link.is_symlink() and (problem := _problem(link.readlink())):
+    if is_symlink(link) and (problem := _problem(link.readlink())):
         warn(f"the index of {device.root} in {link.readlink()} is unavailable and is rebuilt: {problem}")
         link.unlink()
-    current = link.readlink() if link.is_symlink() else None
+    current = link.readlink() if is_symlink(link) else None
     if device.indexes is not None:
         try:
             is_copied = _copy_unless_same(device, current, device.indexes / name, progress)
@@ -47,7 +48,7 @@ def place_index(device: DeviceFiles, device_id: str, warn: Callable[[str], objec
         if is_copied:
             _remove_index(link, name)
             link.symlink_to(device.indexes / name)
-    if link.is_symlink() and not is_own_link(device, device_id):
+    if is_symlink(link) and not is_own_link(device, device_id):
         link.unlink()
     if device.indexes is None:
         _return_from_overflow(device, name, progress)
@@ -63,7 +64,7 @@ def release_spare(device: DeviceFiles) -> None:
 
 def move_to_overflow(device: DeviceFiles, device_id: str, progress: Progress) -> bool:
     """Free space on a full disk by moving the index to `device.overflow`. False if it has no room there."""
-    if device.overflow is None or device.index.is_symlink() or not _has_room(device, device.overflow.parent):
+    if device.overflow is None or is_symlink(device.index) or not _has_room(device, device.overflow.parent):
         return False
     make_directory(device.overflow, 0o700)
     target = device.overflow / _own_name(device, device_id)
@@ -77,14 +78,14 @@ def move_to_overflow(device: DeviceFiles, device_id: str, progress: Progress) ->
 
 def _return_from_overflow(device: DeviceFiles, name: str, progress: Progress) -> None:
     link, copy = device.index, device.files / "index.tmp"
-    if link.is_symlink() and link.readlink().parent == device.overflow and _has_room(device, device.files):
+    if is_symlink(link) and link.readlink().parent == device.overflow and _has_room(device, device.files):
         _copy_index(device, copy, progress)
         _remove_index(link, name)
         copy.rename(link)
 
 
 def _has_room(device: DeviceFiles, directory: Path) -> bool:
-    size = sum(path.stat().st_size for name in FILES if (path := device.index / name).exists())
+    size = sum(path.stat().st_size for name in FILES if exists(path := device.index / name))
     return disk_space.free_bytes(directory) > 2 * size + max(device.reserve_bytes, 2 * SPARE_BYTES)
 
 
@@ -120,7 +121,7 @@ def _problem(directory: Path) -> str:
 def _copy_index(device: DeviceFiles, target: Path, progress: Progress) -> None:
     """Recovery decides afterwards whether the copy is current. Without a source, an earlier copy is kept for it."""
     target.mkdir(mode=0o700, exist_ok=True)
-    sources = [device.index / name for name in FILES if (device.index / name).exists()]
+    sources = [device.index / name for name in FILES if exists(device.index / name)]
     if sources:
         empty_directory(target)
     try:
@@ -140,18 +141,18 @@ def _copy_index(device: DeviceFiles, target: Path, progress: Progress) -> None:
 
 
 def _remove_index(link: Path, own_name: str) -> None:
-    if link.is_symlink():
+    if is_symlink(link):
         if link.readlink().name == own_name:
             shutil.rmtree(link.readlink())
         link.unlink()
-    elif link.exists():
+    elif exists(link):
         shutil.rmtree(link)
 
 
 def empty_directory(directory: Path) -> None:
     """Delete the contents of an index directory durably."""
     for path in directory.iterdir():
-        if not path.is_symlink() and path.is_dir():
+        if not is_symlink(path) and is_dir(path):
             shutil.rmtree(path)
         else:
             path.unlink()
@@ -170,7 +171,7 @@ def discard_recent(device: DeviceFiles) -> None:
 def reserve_spare(device: DeviceFiles) -> None:
     """Create an empty file with allocated blocks for the next `discard_recent`, if there is space."""
     path = device.index / _SPARE_FILE
-    if path.exists() and not path.stat().st_size and path.stat().st_blocks * 512 >= SPARE_BYTES:
+    if exists(path) and not path.stat().st_size and path.stat().st_blocks * 512 >= SPARE_BYTES:
         return
     try:
         with path.open("wb") as file:
@@ -186,7 +187,7 @@ def place_locks(device: DeviceFiles, device_id: str) -> None:
     that hangs, that would halt the whole process."""
     for link, outside in _lock_links(device, device_id).items():
         outside.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        if not link.is_symlink() or link.readlink() != outside:
+        if not is_symlink(link) or link.readlink() != outside:
             link.unlink(missing_ok=True)
             link.symlink_to(outside)
     for path in ((device.index / name).resolve() for name in LOCK_FILES):
@@ -199,7 +200,7 @@ def place_locks(device: DeviceFiles, device_id: str) -> None:
 
 def has_misplaced_locks(device: DeviceFiles, device_id: str) -> bool:
     """Whether a lock file is in a former data directory, whose disk may hang, or belongs to another mount."""
-    return any(link.is_symlink() and link.readlink() != path for link, path in _lock_links(device, device_id).items())
+    return any(is_symlink(link) and link.readlink() != path for link, path in _lock_links(device, device_id).items())
 
 
 def _lock_links(device: DeviceFiles, device_id: str) -> dict[Path, Path]:

@@ -12,6 +12,7 @@ from typing import Final
 
 from app.adapters.storage.index_walk import RECENT_FILE
 from app.core.limits import INDEX_MAP_BYTES, MIB
+from app.runtime.presence import exists
 
 _SHARES: Final = 128  # the maps of 64 devices take about half of the address space
 _RECENT_DIVISOR: Final = 16
@@ -24,7 +25,7 @@ def map_bytes(file: Path) -> int:
     share = min(INDEX_MAP_BYTES, address_space_bytes() // _SHARES)
     if file.name == RECENT_FILE:
         share //= _RECENT_DIVISOR
-    size = file.stat().st_size if file.exists() else 0
+    size = file.stat().st_size if exists(file) else 0
     return max(share, 2 * size + _GROWTH_BYTES_MIN) // MIB * MIB
 
 

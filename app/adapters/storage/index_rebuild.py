@@ -31,6 +31,7 @@ from app.adapters.storage.trimming import trim_segment
 from app.core.errors import Corrupt
 from app.runtime import disk_space
 from app.runtime.durable_files import sync_directory, write_durably
+from app.runtime.presence import matching
 
 Progress = Callable[[str], object]
 """Gets a description of the progress of a long recovery. It may raise an exception to interrupt the recovery."""
@@ -110,7 +111,7 @@ def rebuild(device: DeviceFiles, index: Index, progress: Progress, found: Callab
     if not index.is_complete:
         directory.mkdir(mode=0o700, exist_ok=True)
         sync_directory(device.index)
-        runs = [_SortedRun(path) for path in directory.glob("*.run")]
+        runs = [_SortedRun(path) for path in matching(directory, "*.run")]
         done = {segment_id for run in runs for segment_id in run.sizes}
         runs += [_SortedRun.create(directory, part) for part in _read_segments(device, done, progress, found)]
         sizes = {segment_id: size for run in runs for segment_id, size in run.sizes.items()}

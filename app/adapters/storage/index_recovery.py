@@ -34,6 +34,7 @@ from app.adapters.storage.segments import Damage, SegmentContents
 from app.core.errors import Corrupt, Full
 from app.core.limits import RESCAN_FINDINGS_MAX
 from app.runtime.durable_files import sync_directory
+from app.runtime.presence import exists, is_dir, is_file, is_symlink, matching
 
 _LMDB_HEAD_BYTES: Final = 2 * mmap.PAGESIZE  # the rest is read through memory, and verified by `walk_index`
 
@@ -73,10 +74,10 @@ class IndexRecovery:
         self._remove_unreadable_files()
         device, state = self._device, device_state.read_state(self._device)
         index_location.place_locks(device, self._device_id)
-        if state.is_released and (device.files / "journal").exists():
+        if state.is_released and exists(device.files / "journal"):
             device.renew_contents_salt()  # after a rollback: that release did not record deletions in the tables
         try:
-            is_recovered = (device.index / SAVED_FILE).exists() and self._reuse(state)
+            is_recovered = exists(device.index / SAVED_FILE) and self._reuse(state)
         except (Corrupt, InvalidIndex) as error:
             is_recovered, self._report.index_damage = False, str(error)
         if not is_recovered:
@@ -91,8 +92,8 @@ class IndexRecovery:
     def _remove_unreadable_files(self) -> None:
         """Their bad sectors would fail every recovery. It copes with a missing file, at worst by a rebuild."""
         device = self._device
-        for path in (device.files / "state", device.files / "journal", *device.index.glob("*")):
-            if path.is_symlink() or not path.is_file():
+        for path in (device.files / "state", device.files / "journal", *matching(device.index)):
+            if is_symlink(path) or not is_file(path):
                 continue
             is_large = path.name in FILES and path.stat().st_size > device.small_index_bytes
             if bad_sectors.is_unreadable(device, path, _LMDB_HEAD_BYTES if is_large else path.stat().st_size):
@@ -119,7 +120,7 @@ class IndexRecovery:
         is_current = is_unchanged and has_recent(str(device.index))
         is_trusted = is_unchanged or (state.word in (OPEN, INTERRUPTED) and not device_state.is_small(device))
         self._has_all_writes = is_current
-        if not device.pending.is_dir():
+        if not is_dir(device.pending):
             raise Corrupt("the list of pending segments is missing")
         write_state(device, OPEN if is_trusted else UNVERIFIED)
         if not is_current:

@@ -29,6 +29,7 @@ from app.adapters.storage.segment_format import FORMAT
 from app.core.callbacks import do_nothing
 from app.core.errors import Conflict, Corrupt, Full, StoreError, Unavailable
 from app.runtime.durable_files import make_directory, sync_entry, write_shared
+from app.runtime.presence import exists, is_symlink, matching
 
 MARKER = device_files.MARKER
 
@@ -193,12 +194,12 @@ def join_device(device: DeviceFiles) -> tuple[DeviceFiles, int]:
         fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
         state = read_state(device)
         is_current = state.word == CLOSED or (state.word == OPEN and system_calls.is_byte_locked(lock, _IN_USE_BYTE))
-        if not is_current or not (device.index / SAVED_FILE).exists() or not has_recent(str(device.index)):
+        if not is_current or not exists(device.index / SAVED_FILE) or not has_recent(str(device.index)):
             why = "is damaged" if state.damage else "is not up to date"
             raise Unavailable(f"{device.root} needs recovery: its index {why}")
         if device.locks is not None and index_location.has_misplaced_locks(device, _device_id(device)):
             raise Unavailable(f"{device.root} needs recovery: it was last used with another data directory")
-        if device.index.is_symlink() and not index_location.is_own_link(device, _device_id(device)):
+        if is_symlink(device.index) and not index_location.is_own_link(device, _device_id(device)):
             raise Unavailable(f"{device.root} needs recovery: it was last used at another path")
         system_calls.try_lock_byte_shared(lock, _IN_USE_BYTE)
         if state.word == CLOSED:
@@ -249,7 +250,7 @@ def _create_directories(device: DeviceFiles) -> None:
     marker = device.root / MARKER
     for directory in (device.root, device.segments):
         make_directory(directory, 0o700, parents=True)
-    if not marker.exists():
+    if not exists(marker):
         if any(device.segments.iterdir()):
             raise Corrupt(f"{device.root} has segments but no {MARKER}; restore the marker from a backup")
         identity = str(uuid.UUID(bytes=device.entropy(16), version=4))
@@ -290,7 +291,7 @@ def check_marker(device: DeviceFiles, cluster_id: str) -> DeviceMarker | None:
         return None
     if marker.cluster_id and cluster_id and marker.cluster_id != cluster_id:
         raise Conflict(f"{device.root} belongs to cluster {marker.cluster_id}, but this node belongs to {cluster_id}")
-    if not marker.cluster_id and any(device.segments.glob("*" + device_files.SEGMENT_SUFFIX)):
+    if not marker.cluster_id and matching(device.segments, "*" + device_files.SEGMENT_SUFFIX):
         raise Conflict(f"{device.root} contains chunks of a single server (`zapfs server`); use an empty directory")
     return marker
 

@@ -37,6 +37,7 @@ from app.api.console.texts import LANGUAGE, say, texts_below
 from app.core.errors import CommandRefused, S3Error, StoreError
 from app.core.limits import CONSOLE_FORM_BYTES_MAX, CONSOLE_SESSION_SECONDS
 from app.core.snapshot_rules import ALIAS_SUFFIX
+from app.runtime.presence import is_file
 from app.services.auth.viewers import Viewer
 from app.services.cluster.redundancy_history import has_stalled
 from app.services.context import Caller
@@ -344,5 +345,5 @@ def _send_static(version: str, name: str) -> Response:
 
 
 def _static_version() -> str:
-    files = sorted(path for path in _STATIC.rglob("*") if path.is_file())
+    files = sorted(path for path in _STATIC.rglob("*") if is_file(path))
     return sha256(b"".join(path.read_bytes() for path in files)).hexdigest()[:12]

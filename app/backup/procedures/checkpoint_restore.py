@@ -48,6 +48,7 @@ from app.operations.storage.known_devices import REMOVED, KnownDevices
 from app.ports.storage import ChunkStore
 from app.runtime.durable_files import make_directory, sync_directory, sync_file, write_durably
 from app.runtime.new_directories import is_litter
+from app.runtime.presence import exists, matching
 from app.runtime.tasks import ThreadPool
 from app.runtime.telemetry.tolerated import warn_on_error
 
@@ -137,7 +138,7 @@ def restore_control_state(settings: NodeOptions, request: CheckpointRestoreReque
             f"the database has been in {current} since a failover; `zapfs database status` shows the next step"
         )
     with _stopped(settings, root) as stage:
-        if not DataDir(root).database.exists():
+        if not exists(DataDir(root).database):
             raise CannotStart(f"{root} has no database to keep: repeat the command without --keep-database")
         checkpoint, source = _unpack(request, stage)
         state, lost_keys = _stage_control_state(settings, root, (checkpoint, source), request)
@@ -152,8 +153,8 @@ def restore_control_state(settings: NodeOptions, request: CheckpointRestoreReque
         if not request.dry_run:
             kept = new_folder(root, now_ms())
             for name in (_KEY, "cluster") if is_replaced else (_KEY,):
-                if (stage.root / name).exists():
-                    if os.path.lexists(root / name):
+                if exists(stage.root / name):
+                    if exists(root / name, follow_symlinks=False):
                         _move(root / name, kept / name)
                     _move(stage.root / name, root / name)
             if any(kept.iterdir()):
@@ -234,7 +235,7 @@ def _stage_control_state(
     manifest, source = chosen[0].manifest, chosen[1]
     stage = DataDir(settings.data_dir / _STAGE)
     disks = *settings.devices, *settings.standby_dirs
-    standbys = [path.parent for disk in disks for path in Path(disk).glob("server/cluster")]
+    standbys = [path.parent for disk in disks for path in matching(Path(disk, "server"), "cluster")]
     places = list(dict.fromkeys([current, settings.data_dir, *standbys]))
     key_sets = _key_sets(settings, request.keys, [*(place / _KEY for place in places), source / checkpoints.MASTER_KEY])
     surviving = _surviving_states(places, manifest.root_id, request)
@@ -303,7 +304,7 @@ def _stage_devices(
 ) -> NodeOptions:
     """Find the devices by their ids and recover their indexes. Returns settings for the staging directory."""
     staged = replace(settings, data_dir=settings.data_dir / _STAGE)
-    if DataDir(settings.data_dir).device.exists():
+    if exists(DataDir(settings.data_dir).device):
         DataDir(staged.data_dir).device.parent.symlink_to(DataDir(settings.data_dir).device.parent)
     ids = {device.device_id for device in state.placement.devices.values()}
     recorded = stored_checkpoints.known_devices(settings) or checkpoint.manifest.devices
@@ -372,9 +373,9 @@ def _install(
     sync_file(stage.database)
     sync_directory(stage.database.parent)
     kept = report.set_aside = new_folder(root, now_ms())
-    names = [name for name in ("metadata", "cluster", _KEY, known_devices.FILE) if (stage.root / name).exists()]
+    names = [name for name in ("metadata", "cluster", _KEY, known_devices.FILE) if exists(stage.root / name)]
     for name in names:
-        if os.path.lexists(root / name):
+        if exists(root / name, follow_symlinks=False):
             _move(root / name, kept / name)
     for name in reversed(names):
         _move(stage.root / name, root / name)

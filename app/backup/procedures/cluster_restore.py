@@ -44,6 +44,7 @@ from app.operations.options import NodeOptions
 from app.ports.cluster import Cluster
 from app.ports.storage import ChunkStore
 from app.runtime.durable_files import make_directory, write_durably
+from app.runtime.presence import exists, matching
 from app.runtime.tasks import ThreadPool
 from app.services.cluster.state_import import import_refusal, import_state
 
@@ -101,7 +102,7 @@ def restore_into(
         notes = {ID_NOTE: database_id.encode(), ACCEPT_NOTE: b""}
         backup.finish_database(sealer_of(keys), notes, is_new=not is_in_place)
         target.install(backup.database)
-        give_to_owner(directory.root, list(directory.root.glob("metadata")) + list(directory.root.glob("set-aside")))
+        give_to_owner(directory.root, matching(directory.root, "metadata") + matching(directory.root, "set-aside"))
         if cluster.state().imported == _restore_id(backup):
             request.report(report_keys(backup.state, cluster.state(), directory.root / KEYS_FILE))
             give_to_owner(directory.root, [directory.root / KEYS_FILE])
@@ -118,7 +119,7 @@ def _workspace(settings: NodeOptions) -> Iterator[Path]:
         yield work
         (work / PLAN).unlink()
     finally:
-        if not (work / PLAN).exists():
+        if not exists(work / PLAN):
             shutil.rmtree(work, ignore_errors=True)
         os.close(lock)
 
@@ -180,7 +181,7 @@ def _begin_plan(settings: NodeOptions, backup: OpenBackup, state: ClusterState) 
     work = backup.database.parent
     plan = {"backup": backup.request.manifest.name, "database": _restore_id(backup), "cluster": state.cluster_id}
     if read_plan(settings) != plan:
-        for stale in work.glob("chunks.db*"):
+        for stale in matching(work, "chunks.db*"):
             stale.unlink()
         write_durably(work / PLAN, json.dumps(plan).encode())
 

@@ -14,6 +14,7 @@ from app.operations.node.data_dir import CannotStart, DataDir
 from app.operations.options import NodeOptions
 from app.operations.storage import stores
 from app.runtime.durable_files import write_durably
+from app.runtime.presence import exists
 from migrations.run import load_migrations
 
 
@@ -24,9 +25,9 @@ def move_database(settings: NodeOptions, progress: Progress) -> DatabaseSummary:
     with data_dir.inspect_data_dir(directory.root) as is_stopped:
         if not is_stopped:
             raise CannotStart(f"{directory.root} is in use: stop its server or gateway first")
-        if not directory.database.exists():
+        if not exists(directory.database):
             raise CannotStart(f"{directory.root} has no SQLite database: specify the server's --data-dir")
-        if directory.database_moved.exists() and not target.is_loading():
+        if exists(directory.database_moved) and not target.is_loading():
             data_dir.require_unmoved_database(directory.root)
         target.require_unused()
         progress.begin("checking the database")

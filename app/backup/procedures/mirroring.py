@@ -21,6 +21,7 @@ from app.operations.database.gateway_database import RememberedMark
 from app.operations.options import StorageOptions
 from app.ports.metadata import MetadataStore
 from app.runtime import disk_space
+from app.runtime.presence import exists, matching
 from app.runtime.tasks import ThreadPool
 from app.runtime.telemetry.tolerated import warn_on_error
 from app.services.leases import Lease
@@ -47,9 +48,9 @@ class MirrorUpdate:
         a node without a copy shares its blocks. `on_opening`: as in MetadataSource.copy. Raises StoreError, OSError."""
         self._path.parent.mkdir(mode=0o700, exist_ok=True)
         with warn_on_error("backup cache rebuilt", Corrupt), self._discarding():
-            if not self._path.exists():
+            if not exists(self._path):
                 seed(self._path)
-            if self._path.exists():
+            if exists(self._path):
                 return self._update(state, on_opening)
         with self._discarding():
             return self._update(state, on_opening)
@@ -60,7 +61,7 @@ class MirrorUpdate:
             with translating_sqlite_errors(self._path):
                 yield
         except (Corrupt, Full, OSError):
-            for path in self._path.parent.glob(f"{self._path.name}*"):
+            for path in matching(self._path.parent, f"{self._path.name}*"):
                 self._offload.call(path.unlink)
             raise
 

@@ -46,6 +46,7 @@ from app.operations.storage import local_devices
 from app.operations.storage.disk_preparation import prepare_storage
 from app.runtime.durable_files import make_directory, sync_directory, write_durably
 from app.runtime.new_directories import is_litter
+from app.runtime.presence import exists, is_dir
 from app.runtime.tasks import ThreadPool
 
 PLAN = "plan.json"
@@ -119,23 +120,23 @@ def _plan(settings: NodeOptions, manifest: BackupManifest) -> dict[str, object]:
 
 def _require_empty(settings: NodeOptions, manifest: BackupManifest) -> None:
     """Raises CannotStart unless the directories are empty, or hold an interrupted restore of the same backup."""
-    begun = {} if (settings.data_dir / data_dir.MARKER).exists() else read_plan(settings)
+    begun = {} if exists(settings.data_dir / data_dir.MARKER) else read_plan(settings)
     if begun and begun != _plan(settings, manifest):
         raise CannotStart(
             f"{settings.data_dir} has an unfinished restore of backup {begun.get('backup')} to devices "
             f"{begun.get('devices')}: repeat that command, or empty the data directory and those devices"
         )
     for standby in (Path(path, "server") for path in settings.standby_dirs):
-        if standby.exists() and any(standby.iterdir()):
+        if exists(standby) and any(standby.iterdir()):
             raise CannotStart(f"{standby} has the standby of another server: set standby_dirs to empty directories")
     devices = [Path(path) for path in settings.devices]
     for root in () if begun else (settings.data_dir, *devices):
         ignored = _IGNORED | ({RESTORING} if root == settings.data_dir else set())
-        for path in root.iterdir() if root.exists() else ():
+        for path in root.iterdir() if exists(root) else ():
             if (
                 path.name not in ignored
                 and not is_litter(path.name)
-                and not (path.is_dir() and _only_holds(path, devices))
+                and not (is_dir(path) and _only_holds(path, devices))
             ):
                 raise CannotStart(f"{root} is not empty (it contains {path.name}): a restore needs empty directories")
 
@@ -164,7 +165,7 @@ def _claimed(settings: NodeOptions, request: RestoreRequest) -> Iterator[None]:
         shutil.rmtree(root / RESTORING)
         sync_directory(root)
     except BaseException:
-        if not (root / RESTORING / PLAN).exists():  # nothing but `restoring` was written
+        if not exists(root / RESTORING / PLAN):  # nothing but `restoring` was written
             shutil.rmtree(root / RESTORING, ignore_errors=True)
         raise
     finally:

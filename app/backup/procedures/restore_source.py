@@ -38,6 +38,7 @@ from app.operations.node.credentials import sealer_of
 from app.operations.node.data_dir import CannotStart
 from app.operations.options import NodeOptions
 from app.runtime.durable_files import sync_file
+from app.runtime.presence import exists, matching
 from app.runtime.tasks import ThreadPool
 from app.services.isolation import ISOLATION_NOTE
 from app.services.kms import resealed_state
@@ -86,9 +87,9 @@ class OpenBackup(NamedTuple):
     def fetch_database(self) -> None:
         """Write the database, unless an interrupted restore has left it unchanged."""
         manifest, path = self.request.manifest, self.database
-        for stale in path.parent.glob(f"{path.name}-*"):
+        for stale in matching(path.parent, f"{path.name}-*"):
             stale.unlink()
-        if path.exists() and file_digest(path) == manifest.database.digest:
+        if exists(path) and file_digest(path) == manifest.database.digest:
             return
         self.request.progress.begin("restoring the database", manifest.database.file_bytes)
         contents.assemble_file(self.blocks, manifest.database_blocks, path, self.request.progress)

@@ -30,6 +30,7 @@ from app.operations.clock import now_ms
 from app.operations.node.data_dir import tolerating_full_disk
 from app.runtime.durable_files import make_directory, write_durably
 from app.runtime.outage_retries import OutageRetries
+from app.runtime.presence import exists
 from app.runtime.tasks import ThreadPool
 from app.services.isolation import ISOLATED, is_isolated
 
@@ -177,7 +178,7 @@ def lock_holder(data_dir: Path) -> Iterator[str]:
     """The name for a destination's lock. After a crash it is the previous one, even if a container has a new host name.
     Raises OSError."""
     place, file = f":{data_dir.absolute()} (inode {data_dir.stat().st_ino})", data_dir / CACHE_FOLDER / "holder"
-    holder = file.read_text(errors="replace") if file.exists() else ""
+    holder = file.read_text(errors="replace") if exists(file) else ""
     if not holder.endswith(place):
         holder = socket.gethostname() + place
         with tolerating_full_disk():

@@ -11,6 +11,7 @@ from app.operations.node import server_places
 from app.operations.node.data_dir import CannotStart
 from app.operations.options import NodeOptions
 from app.operations.storage.known_devices import KnownDevices
+from app.runtime.presence import exists
 from app.runtime.side_thread import call_within
 
 
@@ -60,6 +61,6 @@ def copy_problems(checkpoint: Checkpoint) -> list[str]:
         try:
             checkpoints.verify_copy(directory, checkpoint.manifest)
         except (Corrupt, OSError) as error:
-            if directory.exists():
+            if exists(directory):
                 problems.append(str(error))
     return problems

@@ -14,6 +14,7 @@ from app.operations.database import database_recovery
 from app.operations.node.data_dir import DataDir
 from app.operations.options import StorageOptions
 from app.runtime.durable_files import sync_directory
+from app.runtime.presence import exists, matching
 
 if TYPE_CHECKING:
     from app.backup.procedures.sql_loading import SqlTarget
@@ -35,16 +36,14 @@ class TargetDatabase:
         """Raises Conflict if the database has buckets or objects. Changes nothing."""
         if self._shared is not None:
             self._shared.require_unused()
-        elif (path := self._directory.database).exists() and (
-            problem := _why_used(path, self._request.declared_buckets)
-        ):
+        elif exists(path := self._directory.database) and (problem := _why_used(path, self._request.declared_buckets)):
             raise Conflict(f"{path} {problem}, so nothing was restored. To replace it, move {path.parent} elsewhere")
 
     def mark(self) -> FoundDatabase:
         """Its id and position, also during a restore; empty for a database without tables."""
         if self._shared is not None:
             rows = self._shared.query(MARK_QUERY)
-        elif self._directory.database.exists():
+        elif exists(self._directory.database):
             with read_only(self._directory.database) as db:
                 rows = db.execute(MARK_QUERY).fetchall()
         else:
@@ -67,7 +66,7 @@ class TargetDatabase:
             with read_only(path) as source, self._shared.loaded(source, self._request.progress):
                 return
         database = self._directory.database
-        if any(database.parent.glob(f"{database.name}*")):
+        if matching(database.parent, f"{database.name}*"):
             self._request.say(f"the replaced database is in {database_recovery.set_aside(self._directory)}")
         database.parent.mkdir(mode=0o700, exist_ok=True)
         path.replace(database)

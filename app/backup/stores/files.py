@@ -17,6 +17,7 @@ from app.runtime.durable_files import delete_durably, make_directory, sync_direc
 from app.runtime.minio_drives import why_in_bucket
 from app.runtime.new_directories import is_litter
 from app.runtime.physical_disks import backing_of
+from app.runtime.presence import exists, is_dir
 
 _PARTIAL: Final = ".partial"
 _NETWORK_ERRORS: Final = frozenset(
@@ -79,7 +80,7 @@ def prepare_directory(path: Path, own: Iterable[Path], mount_points: Iterable[Pa
         if not os.path.lexists(path):
             if not create:
                 return False
-            if not path.parent.is_dir():
+            if not is_dir(path.parent):
                 raise Unavailable(f"{path.parent} does not exist: mount its disk, or create the directory")
             refuse_minio_bucket(path)
             make_directory(path, 0o700)
@@ -98,7 +99,7 @@ def on_same_disk(path: Path, own: Iterable[Path]) -> str:
     """The first of the directories `own` that would be lost with the disk of `path`; "" for none. Blocks."""
     for directory in own:
         with suppress(OSError):  # the disk monitor reports an own disk that fails, and the backup its destination
-            if directory.exists() and backing_of(directory).disks & backing_of(path).disks:
+            if exists(directory) and backing_of(directory).disks & backing_of(path).disks:
                 return str(directory.absolute())
     return ""
 

@@ -58,6 +58,7 @@ from app.operations.node import server_places
 from app.operations.node.data_dir import MARKER, CannotStart, DataDir, is_stopped
 from app.runtime.durable_files import sync_entry
 from app.runtime.pem_files import PemError
+from app.runtime.presence import exists
 from roles.node import server_address, tls
 from roles.node.server_address import ServerAddress
 
@@ -531,7 +532,7 @@ def connect(given: argparse.Namespace, settings: Settings) -> AdminClient:
     urls = [with_scheme(text.strip()) for text in endpoint.split(",")]
     if ca_file and any(url.startswith("https:") for url in urls):
         trust = _trust_file(ca_file)
-    has_local_keys = not identity and (settings.data_dir / MARKER).exists()
+    has_local_keys = not identity and exists(settings.data_dir / MARKER)
     identity = identity or _root_credentials(settings, local)
     is_local = is_default and (has_flag or (has_local_keys and not settings.cluster_secret))
     if is_local and is_stopped(directory) and is_stopped(settings.data_dir):  # another server may have its address now

@@ -8,6 +8,7 @@ from app.cli.admin.previews import refused_harm
 from app.cli.admin.spec import AdminCommand, Arguments, preview_fields
 from app.cli.output import format_fields, format_harm
 from app.core.errors import StoreError
+from app.runtime.presence import exists, is_dir
 
 
 def _check(given: Arguments) -> None:
@@ -20,9 +21,9 @@ def _read(path: Path) -> bytes:
     """A file, or the control state in a data directory."""
     from app.adapters.cluster import state_file, state_journal  # here, because no other command needs them
 
-    if path.is_dir():
-        directory = path / "cluster" if (path / "cluster").is_dir() else path
-    elif path.name == state_journal.STATE_FILE and state_journal.journal_path(path).exists():
+    if is_dir(path):
+        directory = path / "cluster" if is_dir(path / "cluster") else path
+    elif path.name == state_journal.STATE_FILE and exists(state_journal.journal_path(path)):
         directory = path.parent
     else:
         return path.read_bytes()

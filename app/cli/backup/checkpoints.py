@@ -30,6 +30,7 @@ from app.core.errors import Missing
 from app.core.harm import UNREADABLE, Harm, consent_flag, parse_kinds
 from app.operations.node.data_dir import CannotStart
 from app.runtime.durable_files import make_directory
+from app.runtime.presence import exists, matching
 from app.runtime.process import act_as_owner
 from app.runtime.tasks import ThreadPool
 
@@ -106,9 +107,9 @@ def restore(given: argparse.Namespace, settings: Settings, chosen: Sequence[Chec
 
     settings = master_keys.with_keys_loaded(settings)
     owner = chosen[0].copies[0].stat()
-    if not settings.data_dir.exists():
+    if not exists(settings.data_dir):
         make_directory(settings.data_dir, 0o700, parents=True)
-    if os.geteuid() == 0 and settings.data_dir.stat().st_uid == 0 and not any(settings.data_dir.glob("[!l]*")):
+    if os.geteuid() == 0 and settings.data_dir.stat().st_uid == 0 and not matching(settings.data_dir, "[!l]*"):
         os.chown(settings.data_dir, owner.st_uid, owner.st_gid)  # a new directory, or a new disk with lost+found
     act_as_owner(settings.data_dir)
     with closing(ThreadPool(_THREADS)) as offload, shown_progress("restore") as progress:

@@ -11,6 +11,7 @@ from app.backup.stores.repository import MARKER, BackupListing, Repository
 from app.cli.output import print_error
 from app.core.errors import StoreError
 from app.operations.clock import now_ms
+from app.runtime.presence import exists
 from app.runtime.process import owner_rights
 
 
@@ -20,7 +21,7 @@ def recording(repository: Repository) -> Iterator[None]:
     marker = Path(repository.name, MARKER)
     try:
         # The server must be able to read the new files.
-        with owner_rights(marker) if marker.is_absolute() and marker.exists() else nullcontext():
+        with owner_rights(marker) if marker.is_absolute() and exists(marker) else nullcontext():
             yield
     except (StoreError, OSError) as error:
         print_error(f"damage was found, and could not be recorded for the next backup to repair: {error}")

@@ -34,6 +34,7 @@ from app.core.errors import Missing, S3Error
 from app.core.model import Bucket, Version
 from app.core.s3.versions import parse_version_id, version_text
 from app.operations.node.credentials import sealer_of
+from app.runtime.presence import is_dir
 from app.runtime.tasks import ThreadPool
 from app.services.jobs.sources import SelectedRange
 from app.services.kms import Keyring
@@ -106,7 +107,7 @@ def _selection(given: argparse.Namespace) -> SelectedObjects:
     if (given.version_id or given.to_file) and (len(keys) != 1 or prefixes or given.versions):
         option = "--to-file" if given.to_file else "--version-id"
         raise ValueError(f"{option} requires exactly one --key, and neither --prefix nor --versions")
-    if given.to_file and (given.to_file.endswith("/") or Path(given.to_file).is_dir()):
+    if given.to_file and (given.to_file.endswith("/") or is_dir(Path(given.to_file))):
         raise ValueError(f"{given.to_file} is a directory; use --to-directory")
     try:
         parse_version_id(given.version_id or "null")

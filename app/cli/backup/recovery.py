@@ -37,6 +37,7 @@ from app.operations.remotes import remote_clients
 from app.ports.remotes import Remotes
 from app.runtime import pem_files
 from app.runtime.durable_files import write_durably
+from app.runtime.presence import exists, is_file
 from app.runtime.tasks import ThreadPool
 
 _FILE_BYTES_MAX: Final = MIB
@@ -118,7 +119,7 @@ def write(given: argparse.Namespace, settings: Settings) -> int:
     """Write or update a recovery file. Returns the exit code."""
     settings, path = _in_use(settings), given.file.resolve()
     name, directory = str(_destination(given, settings.server_backup_to)), DataDir(settings.data_dir)
-    if not directory.cluster.exists():
+    if not exists(directory.cluster):
         raise CannotStart(f"{directory.root} is not the data directory of a server or gateway: specify its --config")
     if name.startswith("/") and path.is_relative_to(Path(name).resolve()):
         raise CannotStart(f"{path} is inside the destination, whose keys it contains: choose another place")
@@ -148,7 +149,7 @@ def write(given: argparse.Namespace, settings: Settings) -> int:
 
 def _retired_keys(settings: Settings, in_use: tuple[bytes, ...]) -> list[bytes]:
     """Those that `zapfs node rotate` has replaced, and that older backups need. Raises CannotStart, OSError."""
-    if settings.node_dir is None or not (path := NodeDirectory(settings.node_dir).retired_keys_file).exists():
+    if settings.node_dir is None or not exists(path := NodeDirectory(settings.node_dir).retired_keys_file):
         return []
     try:
         lines = path.read_text().split()
@@ -158,9 +159,9 @@ def _retired_keys(settings: Settings, in_use: tuple[bytes, ...]) -> list[bytes]:
 
 
 def _with_earlier_keys(file: RecoveryFile, path: Path) -> RecoveryFile:
-    if not path.exists() or (path.is_file() and not path.stat().st_size):
+    if not exists(path) or (is_file(path) and not path.stat().st_size):
         return file
-    if not path.is_file():
+    if not is_file(path):
         raise CannotStart(f"{path} is not a regular file: specify the name of the file to write")
     try:
         earlier = _read(path)
@@ -277,7 +278,7 @@ def _in_use(settings: Settings) -> Settings:
 def _remotes(settings: Settings) -> Remotes:
     settings = _in_use(settings)
     directory = DataDir(settings.data_dir)
-    if not directory.cluster.exists():
+    if not exists(directory.cluster):
         raise CannotStart(
             f"remotes are defined in a server's data directory, and {directory.root} has none. Specify the bucket by "
             "its URL instead, and set ZAPFS_BACKUP_ACCESS_KEY and ZAPFS_BACKUP_SECRET_KEY"

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from app.runtime.durable_files import make_directory, write_durably
+from app.runtime.presence import exists
 
 _NAME: Final = re.compile(r"\w[\w.@+-]{0,63}")
 
@@ -65,7 +66,7 @@ def _path(profile: str) -> Path:
 
 def has_login(profile: str) -> bool:
     """Whether a sign-in is saved under this name."""
-    return bool(_NAME.fullmatch(profile)) and _path(profile).exists()
+    return bool(_NAME.fullmatch(profile)) and exists(_path(profile))
 
 
 def load_login(profile: str) -> SavedLogin:

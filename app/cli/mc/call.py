@@ -22,6 +22,7 @@ from app.config.minio_credentials import minio_root_keys
 from app.core.auth import sigv4
 from app.ports.nodes import NodeAddress
 from app.runtime.pem_files import PemError, read_authority_folder
+from app.runtime.presence import exists
 
 POLL_SECONDS: Final = 0.2
 ANY: Final = 1_000_000
@@ -183,7 +184,7 @@ class Call:
 
     def saved_aliases(self) -> dict[str, dict[str, str]]:
         """Those of the file."""
-        document = json.loads(self.config.read_bytes()) if self.config.exists() else {}
+        document = json.loads(self.config.read_bytes()) if exists(self.config) else {}
         return dict(document.get("aliases") or document.get("hosts") or {})
 
     def _entry(self, alias: str) -> dict[str, str] | None:

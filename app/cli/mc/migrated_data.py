@@ -15,6 +15,7 @@ from app.core.policy.minio_syntax import doubtful_parts
 from app.core.policy.widening import ANY_BUCKET, statements_of, widened_buckets
 from app.core.s3.versions import MIGRATED_HEADER
 from app.core.typed_text import decode_text, parse_json
+from app.runtime.presence import exists
 
 Change = tuple[Iterable[Statement], Iterable[Statement]]
 """The statements that apply before and after a command."""
@@ -81,7 +82,7 @@ def is_migrated(at: AliasPath) -> bool:
 def mark_script(call: Call) -> None:
     """After a command that succeeded. If MinIO's client fails it, a script may have stopped here, and its next lines
     may never have run. They count as legacy forms until the mark is deleted. Raises OSError, Unavailable."""
-    if not call.legacy_forms or call.name.startswith(("policy", "alias", "config")) or call.legacy_mark.exists():
+    if not call.legacy_forms or call.name.startswith(("policy", "alias", "config")) or exists(call.legacy_mark):
         return  # MinIO's `mc policy` exits with 0, and the definition of an alias sets the mark itself
     if any(server.report("GET", "/?max-buckets=1", MIGRATED_HEADER)[1] == "true" for server in call.servers()):
         call.legacy_mark.parent.mkdir(mode=0o700, parents=True, exist_ok=True)

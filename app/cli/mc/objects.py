@@ -20,6 +20,7 @@ from app.cli.mc.migrated_data import Withheld, check_removal
 from app.cli.output import format_size, print_error
 from app.core.auth import sigv4
 from app.core.foreign_text import Verbatim
+from app.runtime.presence import exists, is_dir, is_file, is_symlink
 
 _DELETED_KEYS_MAX: Final = 1_000  # in one request
 _SECONDS: Final = {"d": 86_400, "h": 3_600, "m": 60, "s": 1}
@@ -33,12 +34,12 @@ def _buckets(at: AliasPath) -> list[dict[str, Any]]:
 
 def _list_locally(call: Call, path: Path) -> None:
     """A name that matches nothing is no error. Some health checks depend on that by accident."""
-    if not path.exists():
+    if not exists(path):
         print_error(f"warning: `{path}` is neither an alias nor a file", "mc")
-    for each in sorted(path.iterdir()) if path.is_dir() else filter(Path.exists, [path]):
+    for each in sorted(path.iterdir()) if is_dir(path) else filter(exists, [path]):
         status = each.lstat()
         entry = {"Size": status.st_size, "LastModified": datetime.fromtimestamp(status.st_mtime, UTC)}
-        _show(call, each.name + "/" * each.is_dir(), entry)
+        _show(call, each.name + "/" * is_dir(each), entry)
 
 
 def _list(call: Call) -> None:
@@ -108,7 +109,7 @@ def _remove(call: Call) -> None:
 def _size(at: AliasPath | Path) -> int | None:
     """None unless it is a file or an object."""
     if isinstance(at, Path):
-        return at.stat().st_size if at.exists() and not at.is_dir() else None
+        return at.stat().st_size if exists(at) and not is_dir(at) else None
     size: int | None = at.head().get("ContentLength")
     return size
 
@@ -131,9 +132,9 @@ def _names(at: AliasPath | Path) -> Iterator[str]:
         yield from (entry["Key"][len(folder.key) :] for entry in folder.entries() if entry["Key"][-1] != "/")
         return
     for path in sorted(at.iterdir()):
-        if path.is_file():
+        if is_file(path):
             yield path.name
-        elif path.is_dir() and not path.is_symlink():
+        elif is_dir(path) and not is_symlink(path):
             yield from (f"{path.name}/{name}" for name in _names(path))
 
 
@@ -183,7 +184,7 @@ def _transfer(call: Call, source: AliasPath | Path, target: AliasPath | Path) ->
     with closing(body):
         if isinstance(target, AliasPath):
             _upload(call, body, target, options)
-        elif target.exists() and not target.is_file():
+        elif exists(target) and not is_file(target):
             raise Failed(f"{target} is not a regular file; use `mc cat`")
         else:
             target.parent.mkdir(parents=True, exist_ok=True)
@@ -210,7 +211,7 @@ def _copy(call: Call) -> None:
         call.legacy_forms.append("use `mc cp`")
     is_folder = len(words) > 1 or last.endswith("/")
     if not is_folder:
-        is_folder = target.is_dir() if isinstance(target, Path) else not target.key or _has_entries(target)
+        is_folder = is_dir(target) if isinstance(target, Path) else not target.key or _has_entries(target)
     for word in words:
         source = call.locate(word)
         if _size(source) is not None:

@@ -22,6 +22,7 @@ from app.config.volume import choose_data_dir, find_data_dir
 from app.core.limits import DEVICES_MAX
 from app.runtime.minio_drives import HIDDEN, MINIO_SYSTEM
 from app.runtime.pem_files import read_authority_folder
+from app.runtime.presence import exists
 
 S3_PORT: Final = 9000
 CONSOLE_PORT: Final = 9001
@@ -165,7 +166,7 @@ def _default_volume(given: argparse.Namespace, environ: Mapping[str, str]) -> Pa
     volume = form.path(environ.get("ZAPFS_DATA_DIR", "").strip() or "data")
     if IMAGE_VARIABLE not in environ or volume not in _IMAGE_VOLUMES:
         return volume
-    used = (one for one in _IMAGE_VOLUMES if (one / MINIO_SYSTEM).exists() or _is_installed(one))
+    used = (one for one in _IMAGE_VOLUMES if exists(one / MINIO_SYSTEM) or _is_installed(one))
     return next(used, _IMAGE_VOLUMES[0] if os.path.exists("/bitnami") else volume)  # it exists only as a mount
 
 
@@ -323,7 +324,7 @@ def _credentials(environ: Mapping[str, str], values: Mapping[str, str], found: M
         and IMAGE_VARIABLE in environ
     ):
         secrets = {f"MINIO_{name.upper()}_FILE": name for name in ("access_key", "secret_key")}
-        keys = minio_root_keys({name: file for name, file in secrets.items() if Path("/run/secrets", file).exists()})
+        keys = minio_root_keys({name: file for name, file in secrets.items() if exists(Path("/run/secrets", file))})
         if keys is None:
             found.notices.append(
                 "warning: ZapFS has no default credentials such as minioadmin. A new installation generates random "
@@ -359,7 +360,7 @@ def _master_key(values: Mapping[str, str], found: MinioForm) -> None:
         return
     if not (key := minio_secret(["MINIO_KMS_SECRET_KEY"], {shown(name): value for name, value in values.items()})):
         return
-    if "data_dir" in found.settings and (file := found.settings["data_dir"] / "secrets/master.key").exists():
+    if "data_dir" in found.settings and exists(file := found.settings["data_dir"] / "secrets/master.key"):
         raise ValueError(
             f"MINIO_KMS_SECRET_KEY: this installation has its master key in {file}, so remove the variable. To keep "
             "the key outside the volume, see docs/reference/encryption-keys.md"

@@ -8,6 +8,7 @@ from typing import Final
 from app.config.settings import SETTINGS, Settings
 from app.runtime.durable_files import make_directory, sync_entry
 from app.runtime.minio_drives import HIDDEN, MINIO_SYSTEM
+from app.runtime.presence import exists, is_dir
 from app.runtime.process import become_user
 
 _IMAGE_USER: Final = (10001, 10001)
@@ -20,7 +21,7 @@ def drop_privileges(settings: Settings) -> str:
     """Continue as the owner of the installation, or of a new volume, or as the image's user. Returns the reason if
     the server remains root, else "". Raises OSError."""
     own = [settings.data_dir, *map(Path, settings.devices)]
-    existing = list(filter(Path.exists, own))
+    existing = list(filter(exists, own))
     if os.path.lexists(settings.data_dir.parent / MINIO_SYSTEM):
         return "the volume has MinIO's files"
     if not existing and not (settings.initialize and settings.data_dir.name in (HIDDEN, "zapfs-server")):
@@ -56,7 +57,7 @@ def _give(directory: Path, user: tuple[int, int]) -> bool:
 def _need(path: Path) -> tuple[Path, int]:
     """The access that the server needs to use or create a path."""
     nearest = next(filter(os.path.exists, (path, *path.parents)))
-    return nearest, _ALL if nearest.is_dir() else os.R_OK
+    return nearest, _ALL if is_dir(nearest) else os.R_OK
 
 
 def _named_files(settings: Settings) -> Iterator[tuple[Path, int]]:
@@ -65,7 +66,7 @@ def _named_files(settings: Settings) -> Iterator[tuple[Path, int]]:
             for text in map(str, value if isinstance(value, list) else [value]):
                 words = [text] if text.startswith("/") else text.replace("=", " ").replace("&", " ").split()
                 yield from (_need(Path(word)) for word in words if word.startswith("/"))
-    if settings.audit_file and settings.audit_file.exists():
+    if settings.audit_file and exists(settings.audit_file):
         yield settings.audit_file, os.W_OK
 
 

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from app.config.settings import SettingsError
+from app.runtime.presence import exists
 
 
 @dataclass(slots=True)
@@ -41,5 +42,5 @@ class MinioForm:
                     raise SettingsError([f"{path.parent} must be writable: {error.strerror}"]) from None
             yield
         finally:
-            for path in filter(Path.exists, self.files if os.getpid() == owner else ()):
+            for path in filter(exists, self.files if os.getpid() == owner else ()):
                 path.unlink()

@@ -18,6 +18,7 @@ from app.core.memory_budgets import galera_cache, redo_log
 from app.operations.node.data_dir import CannotStart, DataDir, inspect_data_dir, read_owner
 from app.runtime import mounts
 from app.runtime.new_directories import is_litter, why_misplaced, why_unsupported
+from app.runtime.presence import exists, is_dir
 
 _TIME_ERROR: Final = 5  # adjtimex(2)
 _TIMEX_BYTES: Final = 256
@@ -62,12 +63,12 @@ def server_problems(server: Path, devices: Sequence[str]) -> Iterator[str]:
                 yield "the server is running. Run `systemctl disable --now zapfs-server`"
     except CannotStart as error:
         yield str(error)
-    if directory.database_moved.exists() or not directory.database.exists():
+    if exists(directory.database_moved) or not exists(directory.database):
         yield (
             f"{server} has no current SQLite database; convert this server with the role commands "
             "(docs/reference/disks.md)"
         )
-    if (directory.device / DEVICE_MARKER).exists():
+    if exists(directory.device / DEVICE_MARKER):
         yield (
             "the server keeps object data in its data directory. Start it with `devices`, wait until `zapfs admin "
             "status` shows that the data has moved and garbage collection has emptied chunks/device-0/segments, and "
@@ -140,5 +141,5 @@ def _used_devices(devices: Sequence[str]) -> Iterator[str]:
                 "machine of a cluster did, join with a token from `zapfs node token --replace MACHINE`. Otherwise use "
                 "an empty directory"
             )
-        elif os.access(path, os.R_OK) and path.is_dir() and not all(map(is_litter, os.listdir(path))):
+        elif os.access(path, os.R_OK) and is_dir(path) and not all(map(is_litter, os.listdir(path))):
             yield f"{path} is not empty. Use a new directory on that disk, such as {path / 'zapfs'}"

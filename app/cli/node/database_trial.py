@@ -19,6 +19,7 @@ from app.core.cluster.machines import DATABASE_PORT
 from app.core.database_members import MemberLineage
 from app.core.errors import StoreError, Unavailable
 from app.core.limits import MIB
+from app.runtime.presence import exists
 
 DIRECTORY: Final = "database.trial"
 """In the node's directory, beside that of the member, so that the same mounts and AppArmor rules apply."""
@@ -69,9 +70,9 @@ def _run_server(options: MemberOptions, root: Path) -> None:
 @contextmanager
 def _scratch_directory(path: Path) -> Iterator[Path]:
     """Afterwards, the parents that it needed are removed too."""
-    if path.exists():  # of a command that was killed
+    if exists(path):  # of a command that was killed
         shutil.rmtree(path)
-    created = [parent for parent in path.parents if not parent.exists()]
+    created = [parent for parent in path.parents if not exists(parent)]
     path.mkdir(parents=True)
     try:
         yield path
@@ -83,7 +84,7 @@ def _scratch_directory(path: Path) -> Iterator[Path]:
 
 def _next_step(settings: Settings) -> str:
     step = "Check the installation of MariaDB, the free memory and the free disk space"
-    if not (_PROFILE.exists() and _APPARMOR_ENABLED.exists() and _APPARMOR_ENABLED.read_text().startswith("Y")):
+    if not (exists(_PROFILE) and exists(_APPARMOR_ENABLED) and _APPARMOR_ENABLED.read_text().startswith("Y")):
         return step
     rule = f'owner "{settings.data_dir}/database{{,.trial}}/{{,**}}" rwk,'
     return (

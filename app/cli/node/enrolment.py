@@ -27,6 +27,7 @@ from app.operations.node.data_dir import DataDir
 from app.operations.node.node_directory import NodeDirectory, NodeRecord
 from app.operations.storage.disk_paths import disk_size
 from app.runtime.durable_files import delete_durably, make_directory, write_durably
+from app.runtime.presence import exists
 from roles.node import tls
 
 
@@ -96,7 +97,7 @@ def join_cluster(
 ) -> None:
     """Join the cluster, or with `is_dry_run` only make the checks. Raises CannotStart, OSError."""
     key_file = NodeDirectory(settings.data_dir).key_file
-    private_key = key_file.read_bytes() if key_file.exists() else os.urandom(32)
+    private_key = key_file.read_bytes() if exists(key_file) else os.urandom(32)
     public_key = joining.public_key_of(private_key)
     release = version("zapfs")
     zone = "" if settings.zone == "default" else settings.zone  # a replacement then keeps the zone
@@ -132,7 +133,7 @@ def _record(
 
 
 def _create_directory(settings: Settings) -> NodeDirectory:
-    if not settings.data_dir.exists():
+    if not exists(settings.data_dir):
         mask = os.umask(0o022)  # the service's user must be able to pass through new parents
         make_directory(settings.data_dir.parent, parents=True)
         os.umask(mask)

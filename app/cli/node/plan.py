@@ -19,6 +19,7 @@ from app.core.cluster.shared_settings import SharedSettings
 from app.operations.node.credentials import node_master_keys
 from app.operations.node.data_dir import InvalidSetting
 from app.operations.node.node_directory import NodeDirectory, NodeRecord
+from app.runtime.presence import exists
 from app.runtime.processors import machine_budget
 
 ROLE_NAMES: Final = {DATABASE: "database", MANAGER: "manager", FILE_HOST: "file", GATEWAY: "gateway"}
@@ -199,7 +200,7 @@ class MachinePlan:
 def read_plan(settings: Settings) -> MachinePlan:
     """The plan of a machine that belongs to a cluster. Raises InvalidSetting, OSError, Corrupt."""
     directory = NodeDirectory(settings.data_dir)
-    if not directory.record_file.exists():
+    if not exists(directory.record_file):
         raise InvalidSetting(
             f"this machine belongs to no cluster, because {directory.record_file} does not exist. If its disk is not "
             "mounted, mount it. Otherwise run `zapfs node join`, or `zapfs node init` for a new cluster"

@@ -26,6 +26,7 @@ from app.operations.node.credentials import SHOWN_FILE
 from app.operations.node.data_dir import CannotStart, DataDir, inspect_data_dir
 from app.operations.node.node_directory import NodeDirectory
 from app.operations.storage import stores
+from app.runtime.presence import exists
 from app.services.background.pauses import add_pause
 
 
@@ -39,7 +40,7 @@ def main(root: Path) -> int:
             _restore_control_state(resolve_settings({}, {}, root / "manager.toml"), server.data_dir)
             # The manager generated these root credentials, and the server's accounts have replaced them.
             (DataDir(root / "manager").secrets / SHOWN_FILE).unlink(missing_ok=True)
-            is_moved = DataDir(server.data_dir).database_moved.exists() and not SqlTarget(server).is_loading()
+            is_moved = exists(DataDir(server.data_dir).database_moved) and not SqlTarget(server).is_loading()
             if not is_moved and move_from_sqlite(server):
                 return 1
     except (CannotStart, RequestRefused, StoreError, OSError, ValueError) as error:

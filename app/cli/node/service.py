@@ -12,6 +12,7 @@ from app.cli import system_files
 from app.cli.system_files import ACTIVE_RELEASE, UNITS, run_program
 from app.operations.node.data_dir import CannotStart
 from app.runtime.durable_files import sync_file_system, write_durably
+from app.runtime.presence import exists, is_file
 
 UNIT: Final = "zapfs-node.service"
 _DROP_IN: Final = UNITS / f"{UNIT}.d" / "paths.conf"
@@ -22,7 +23,7 @@ _FOREGROUND: Final = "add --foreground to run the node in this process"
 
 def service_problems(paths: Sequence[Path]) -> Iterator[str]:
     """Why the service cannot be installed. `paths`: those that it will use."""
-    if not Path("/run/systemd/system").exists():
+    if not exists(Path("/run/systemd/system")):
         yield f"systemd does not run on this machine; {_FOREGROUND}"
     elif os.geteuid() != 0:
         yield f"installing the service requires root. Use sudo, or {_FOREGROUND}"
@@ -39,11 +40,11 @@ def start_service(root: Path, config: Path | None, devices: Sequence[Path], writ
     mask = os.umask(0o022)
     try:
         for device in devices:
-            if not device.exists():
+            if not exists(device):
                 device.mkdir(parents=True)
                 device.chmod(0o700)
                 sync_file_system(device)
-        for path in (root, *(path for path in root.iterdir() if path.is_file()), *devices):
+        for path in (root, *(path for path in root.iterdir() if is_file(path)), *devices):
             os.chown(path, user.pw_uid, user.pw_gid, follow_symlinks=path in (root, *devices))
         command = [
             str(_program()),
@@ -104,7 +105,7 @@ def _is_writable_now(path: Path) -> bool:
     """Whether the running service sees this directory on a writable mount."""
     pid = run_program("systemctl", "show", "--property=MainPID", "--value", UNIT).strip()
     seen = Path("/proc", pid, "root", path.resolve().relative_to("/"))
-    return seen.exists() and seen.samefile(path) and not os.statvfs(seen).f_flag & os.ST_RDONLY
+    return exists(seen) and seen.samefile(path) and not os.statvfs(seen).f_flag & os.ST_RDONLY
 
 
 def start_installed(root: Path) -> bool:

@@ -35,6 +35,7 @@ from app.operations.node.node_directory import NodeDirectory
 from app.operations.storage.known_devices import ADDED, KnownDevices
 from app.runtime.durable_files import make_directory, write_durably
 from app.runtime.new_directories import is_litter
+from app.runtime.presence import exists, is_dir
 from roles.node import tls
 from roles.node.gateway_urls import outward_address
 
@@ -54,7 +55,7 @@ class _DataMoving(str):
 def enrol(given: argparse.Namespace, settings: Settings) -> None:
     """Make this machine part of a cluster, unless it is already. Raises CannotStart, OSError, StoreError."""
     directory = NodeDirectory(settings.data_dir)
-    if directory.record_file.exists():
+    if exists(directory.record_file):
         plan = read_plan(settings)
         if given.address and resolve_address(given.address) != plan.machine.address:
             raise InvalidSetting(
@@ -71,7 +72,7 @@ def enrol(given: argparse.Namespace, settings: Settings) -> None:
         _init(given, settings)
     else:
         _join(given, settings)
-    if given.verb == "init" and given.tokens_to and directory.tokens_file.exists():
+    if given.verb == "init" and given.tokens_to and exists(directory.tokens_file):
         make_directory(given.tokens_to, parents=True)
         for number, token in enumerate(directory.tokens_file.read_text().split(), 1):
             write_durably(given.tokens_to / f"token-{number}", f"{token}\n".encode())
@@ -85,9 +86,9 @@ def _init(given: argparse.Namespace, settings: Settings) -> None:
     problems += checks.server_problems(server, settings.devices) if server else ()
     if not settings.devices:
         problems.append("the first machine needs --devices: a directory on each of its disks, such as /disks/a/zapfs")
-    if NodeDirectory(settings.data_dir).key_file.exists():
+    if exists(NodeDirectory(settings.data_dir).key_file):
         problems.append(f"a join was interrupted. Repeat it, or delete {settings.data_dir} to create a new cluster")
-    if given.tokens_to and (given.tokens_to / "token-1").exists():
+    if given.tokens_to and exists(given.tokens_to / "token-1"):
         problems.append(
             f"{given.tokens_to} has the tokens of an existing cluster. Replace this machine with `zapfs node join` and "
             "a token from `zapfs node token --replace MACHINE`, or delete those tokens to create a new cluster"
@@ -126,7 +127,7 @@ def _require(given: argparse.Namespace, settings: Settings, problems: Sequence[s
 
 def _foreign_files(root: Path) -> list[str]:
     """Files of roles without the node's record may be all that is left of a cluster."""
-    names = sorted(path.name for path in root.iterdir()) if root.is_dir() else []
+    names = sorted(path.name for path in root.iterdir()) if is_dir(root) else []
     others = (name for name in names if name != database_trial.DIRECTORY and not _OWN_FILES.fullmatch(name))
     if found := [name for name in others if not is_litter(name)]:
         return [f"{root} is not empty: it contains {found[0]}. Move its contents away, or choose another --data-dir"]
@@ -147,7 +148,7 @@ def _read_token(given: argparse.Namespace) -> TokenText:
         raise InvalidSetting("specify either TOKEN or --token-file")
     if given.token_file:
         deadline = time.monotonic() + (_MANAGER_SECONDS_MAX if given.foreground else 0)
-        while not given.token_file.exists() and time.monotonic() < deadline:  # containers start at the same time
+        while not exists(given.token_file) and time.monotonic() < deadline:  # containers start at the same time
             time.sleep(_POLL_SECONDS)
         content = given.token_file.read_bytes()
     else:
@@ -239,9 +240,9 @@ def _first_machine_lines(given: argparse.Namespace, plan: MachinePlan) -> list[s
     directory = plan.directory
     lines = [f"Keep a copy of {directory.master_key_file} elsewhere. Backups cannot be restored without it."]
     root_file = DataDir(plan.data_dir(MANAGER)).secrets / credentials.SHOWN_FILE
-    if root_file.exists():
+    if exists(root_file):
         lines.append(f"The root credentials are in {root_file}. Keep a copy, then delete that file.")
-    words = directory.tokens_file.read_text().split() if directory.tokens_file.exists() else []
+    words = directory.tokens_file.read_text().split() if exists(directory.tokens_file) else []
     if words and not given.tokens_to and (expires_ms := TokenText.decode(words[0]).expires_ms) > now_ms():
         lines.append(f"Run one of these on each of two more machines, before {iso_time(expires_ms)}:")
         lines += [f"  zapfs node join --devices {','.join(plan.record.devices)} {word}" for word in words]

@@ -23,6 +23,7 @@ from app.operations.node.credentials import sealer_of
 from app.operations.node.node_directory import NodeDirectory, NodeRecord
 from app.operations.node.shared_files import expanded, write_files
 from app.runtime.durable_files import write_durably
+from app.runtime.presence import exists
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,7 +40,7 @@ class SettingsSource:
         except SettingsError:  # a shared setting may be what an own one requires
             root = Path(self.flags.get("data_dir", DEFAULT_DIRECTORY)).absolute()
         directory = NodeDirectory(root)
-        shared = directory.read_record().shared if directory.record_file.exists() else NOTHING_SHARED
+        shared = directory.read_record().shared if exists(directory.record_file) else NOTHING_SHARED
         return self.over(shared.current, directory.shared_files)
 
     def hidden_devices(self, settings: Settings) -> tuple[str, ...]:
@@ -54,7 +55,7 @@ class SettingsSource:
 
     def over(self, shared: SettingValues, files: Path) -> Settings:
         """Together with these shared settings, whose files are in the directory `files`."""
-        has_default = not os.environ.get(CONFIG_VARIABLE) and DEFAULT_CONFIG.exists()
+        has_default = not os.environ.get(CONFIG_VARIABLE) and exists(DEFAULT_CONFIG)
         config = self.config or (DEFAULT_CONFIG if has_default else None)
         settings = resolve_settings(self.flags, os.environ, config, shared=expanded(shared, files))
         is_default = settings.data_dir == DEFAULT_DATA_DIR.absolute() and "data_dir" not in self.flags

@@ -20,6 +20,7 @@ from app.cli.output import print_error
 from app.operations.node.data_dir import CannotStart
 from app.runtime import service_manager
 from app.runtime.durable_files import delete_durably, write_durably
+from app.runtime.presence import exists
 
 _POLL_SECONDS: Final = 1.0
 _FETCH_SECONDS_MAX: Final = 30.0
@@ -32,7 +33,7 @@ def prepare_start(source: shared.SettingsSource, show_status: Callable[[str], ob
     show_status("starting")
     service_manager.notify("READY=1")  # the roles may wait for other machines, which may boot later
     plan = _wait_for_address(source, show_status)
-    if plan.directory.alone_file.exists():
+    if exists(plan.directory.alone_file):
         show_status("preparing to continue as the only voting node")
         _continue_alone(plan)
     elif not plan.record.is_founding and plan.roster.voters != [plan.machine]:

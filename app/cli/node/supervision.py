@@ -42,6 +42,7 @@ from app.operations.node.data_dir import CannotStart, is_marked_finalized, take_
 from app.operations.node.node_directory import read_received_roster, received_roster_file
 from app.runtime import process, service_manager
 from app.runtime.durable_files import write_volatile
+from app.runtime.presence import exists
 from roles.node import inherited_config, tls
 
 _TASK: Final = "preparation"
@@ -276,7 +277,7 @@ class NodeSupervisor:
     def _why_restart(self) -> str:
         """Empty while the node continues. Its start carries out the requests of `move` and `continue-alone`."""
         plan = self._plan
-        if plan.directory.alone_file.exists():
+        if exists(plan.directory.alone_file):
             return "`zapfs node continue-alone` has requested"
         with suppress(OSError):  # such as too many open files, which must not stop the roles
             if plan.machine.address != self._address or plan.directory.read_moves() != self._moves:

@@ -16,6 +16,7 @@ from app.core.placement.cluster_map import Placement
 from app.operations.database.gateway_database import saved_state
 from app.operations.node.data_dir import CannotStart
 from app.runtime.durable_files import write_durably
+from app.runtime.presence import exists
 from app.runtime.process import owner_rights
 from app.services.cluster.last_copies import classes_on_devices
 
@@ -24,7 +25,7 @@ def run(given: argparse.Namespace, plan: MachinePlan) -> int:
     """Returns the exit code. Raises CannotStart, OSError, StoreError, RequestRefused."""
     directory = plan.directory
     is_alone = not other_voters(plan) and any(machine.is_lost for machine in plan.roster.machines)
-    if not (given.never_restart and (is_alone or directory.alone_file.exists())):  # unless the command is repeated
+    if not (given.never_restart and (is_alone or exists(directory.alone_file))):  # unless the command is repeated
         _require_last_voter(plan)
         _require_confirmation(plan, given.never_restart or [])
         with owner_rights(directory.root):
@@ -90,7 +91,7 @@ def _preview(plan: MachinePlan, placement: Placement) -> Iterator[str]:
 
 def _why_unfinished(plan: MachinePlan) -> str:
     """Gateways refuse a database that lacks writes, which the operator has just given up."""
-    if plan.directory.alone_file.exists():
+    if exists(plan.directory.alone_file):
         return "the node is stopping its roles"
     current = read_plan(plan.settings)
     if other_voters(current):

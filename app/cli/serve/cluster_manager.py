@@ -26,6 +26,7 @@ from app.operations.node.credentials import RootCredentials
 from app.operations.node.data_dir import DataDir, InvalidSetting
 from app.runtime import service_manager
 from app.runtime.ballast import holding_ballast
+from app.runtime.presence import exists
 from roles.control import control_plane, manager_bootstrap
 from roles.node import inherited_config, server_address, tls
 from roles.node.inherited_config import InheritedConfig
@@ -95,7 +96,7 @@ def _prepare_start(settings: Settings) -> ManagerStart:
     if settings.bootstrap:
         try:
             sealer = Sealer(keys[0], os.urandom, keys[1:])
-            if not settings.raft_dir.exists():
+            if not exists(settings.raft_dir):
                 control_plane.check_seed(settings, sealer, CLOCK_AND_IDS)
                 if credentials.configured_root(settings) is None:
                     root = credentials.generated_root(directory, sealer)

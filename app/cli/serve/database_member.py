@@ -42,6 +42,7 @@ from app.operations.node.node_directory import NodeDirectory
 from app.runtime import process, service_manager
 from app.runtime.durable_files import write_durably
 from app.runtime.new_directories import is_litter
+from app.runtime.presence import exists, is_file, matching
 from app.runtime.telemetry.log import Log
 from app.runtime.telemetry.tolerated import send_warnings_to, warn_on_error
 
@@ -139,7 +140,7 @@ def _serve(settings: Settings, identity: TlsIdentity) -> int:
         supervisor.members = members.current
         supervisor.probed = members.recent_reports
         if settings.node_dir:
-            supervisor.requires_certificate = NodeDirectory(settings.node_dir).certificate_required_file.exists
+            supervisor.requires_certificate = NodeDirectory(settings.node_dir).requires_certificate
         serve_reports(listener, identity, members.respond)
         service_manager.notify("READY=1")
         supervisor.run()
@@ -211,7 +212,7 @@ class _WatchedMembers:
 def mark_first_start(node: NodeDirectory, directory: MemberDirectory, members: int) -> None:
     """A machine's first member has never had a write, unlike one that has lost its files. Marked as an interrupted
     copy, it does not keep a stopped database from starting. Raises OSError."""
-    if not node.member_file.exists():
+    if not exists(node.member_file):
         if members > 1 and directory.examine()[0] is Data.EMPTY:
             directory.begin_copy()
         write_durably(node.member_file, b"")
@@ -221,7 +222,7 @@ def claim_directory(directory: MemberDirectory) -> int:
     """Returns the lock of the supervisor's directory. At a conversion, that directory may already contain the single
     server's files, and nothing else. Raises CannotStart."""
     identity = "database", time.time_ns() // 1_000_000, "database member"
-    if [path for path in directory.root.glob("*") if path.suffix != ".tmp" and not is_litter(path.name)] == [
+    if [path for path in matching(directory.root) if path.suffix != ".tmp" and not is_litter(path.name)] == [
         directory.data
     ]:
         data_dir.create_marker(directory.root, *identity)
@@ -232,7 +233,7 @@ def _member_options(settings: Settings) -> MemberOptions:
     name, extra = _own_name(settings), settings.database_options
     if not settings.database_password:
         raise InvalidSetting("database_password is required, and must be the password in the gateways' metadata_url")
-    if extra and not (extra.is_file() and os.access(extra, os.R_OK)):
+    if extra and not (is_file(extra) and os.access(extra, os.R_OK)):
         raise InvalidSetting(f"database_options: {extra} is not a readable file")
     bind = settings.database_bind or MemberAddress.of(name).host
     passwords = settings.database_password, settings.database_migration_password

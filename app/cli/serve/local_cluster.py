@@ -41,6 +41,7 @@ from app.core.limits import MEMBER_PORTS
 from app.operations.node import credentials
 from app.operations.node.data_dir import CannotStart, DataDir
 from app.runtime.durable_files import make_directory, write_durably
+from app.runtime.presence import exists, is_dir
 from app.runtime.process import die_with_parent
 
 # --- the plan: directory, secrets, addresses, and a settings file for each node
@@ -144,9 +145,7 @@ def claim_directory(root: Path) -> int:
     CannotStart."""
     try:
         make_directory(root, 0o700, parents=True)
-        others = (
-            [path.name for path in root.iterdir() if path.name != "lock"] if not (root / PLAN_FILE).exists() else []
-        )
+        others = [path.name for path in root.iterdir() if path.name != "lock"] if not exists(root / PLAN_FILE) else []
         if others:
             raise CannotStart(
                 f"{root} is not empty and is not a cluster directory: it contains {min(others)} but no {PLAN_FILE}. "
@@ -209,7 +208,7 @@ def _plan_databases(plan: ClusterPlan) -> None:
             **_wiring(plan, (), list(names.values())).settings(DATABASE, node_id, plan.root / node_id),
             "advertise": name,
             "database_memory": "64MiB",
-            **({"database_dir": str(single)} if single.exists() and not plan.databases else {}),
+            **({"database_dir": str(single)} if exists(single) and not plan.databases else {}),
             **plan.options.extra.get(node_id, {}),
         }
         plan.databases.append(Member(DATABASE, node_id, plan.root / f"{node_id}.toml", settings))
@@ -219,7 +218,7 @@ def _plan_databases(plan: ClusterPlan) -> None:
 def _load_secrets(root: Path) -> dict[str, Any]:
     """The secrets and ports of an earlier plan, or new ones."""
     path = root / PLAN_FILE
-    kept = json.loads(path.read_bytes()) if path.exists() else {}
+    kept = json.loads(path.read_bytes()) if exists(path) else {}
     return {
         "cluster_secret": base64.b64encode(os.urandom(32)).decode(),
         "iam_master_key": base64.b64encode(os.urandom(32)).decode(),
@@ -340,7 +339,7 @@ class LocalCluster:
         self._say("2 of 4: the first manager, which bootstraps the cluster")
         first, *others = self.plan.of_kind(MANAGER)
         # Managers with a log are members already; the first one has no majority without them.
-        voting = [member for member in others if Path(member.settings["raft_dir"]).is_dir()]
+        voting = [member for member in others if is_dir(Path(member.settings["raft_dir"]))]
         joining = [member for member in others if member not in voting]
         for member in (first, *voting, *self.plan.of_kind(FILE_HOST), *self.plan.of_kind(GATEWAY)):
             self.processes[member.node_id].start(at_birth)

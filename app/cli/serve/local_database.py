@@ -6,12 +6,13 @@ from app.adapters.galera import programs
 from app.core.errors import Unavailable
 from app.operations.node.data_dir import CannotStart
 from app.runtime.durable_files import make_directory, write_durably
+from app.runtime.presence import exists
 
 
 def database_command(root: Path, port: int, password: str) -> list[str]:
     """Create the database in `root` if there is none yet. Returns the command that runs the server. Raises CannotStart,
     OSError."""
-    if not (root / "data" / "mysql").exists():
+    if not exists(root / "data" / "mysql"):
         make_directory(root, parents=True)
         try:
             programs.install_database(root / "data", "--auth-root-authentication-method=normal")

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from app.runtime.durable_files import write_durably
+from app.runtime.presence import exists
 
 MANAGER: Final = "manager"
 GATEWAY: Final = "metadata"
@@ -45,7 +46,7 @@ class Member:
         OSError."""
         lines = (f"{name} = {json.dumps(value, ensure_ascii=False)}\n" for name, value in self.settings.items())
         content = "".join(lines).encode()
-        if not self.config.exists() or self.config.read_bytes() != content:  # a start must work on a full disk
+        if not exists(self.config) or self.config.read_bytes() != content:  # a start must work on a full disk
             write_durably(self.config, content)
 
 

@@ -50,6 +50,7 @@ from app.runtime import service_manager
 from app.runtime.ballast import holding_ballast
 from app.runtime.crash_log import record_crashes
 from app.runtime.minio_drives import MINIO_SYSTEM
+from app.runtime.presence import exists
 from app.runtime.process import descendants, return_large_blocks
 from app.runtime.processors import machine_budget
 from app.services.context import ClockAndIds
@@ -127,7 +128,7 @@ def _minio_volume(settings: Settings) -> Iterator[Callable[[PreparedServer], Pre
     """Checks MinIO's files, if the volume has any. Yields the function that begins or resumes their takeover."""
     volume = minio_volume(settings)
     if volume is None or not os.path.lexists(volume / MINIO_SYSTEM):
-        if settings.minio_takeover_from and not (settings.data_dir / data_dir.MARKER).exists():
+        if settings.minio_takeover_from and not exists(settings.data_dir / data_dir.MARKER):
             raise CannotStart(f"minio_takeover_from: {volume} has no {MINIO_SYSTEM}; mount MinIO's volume there")
         yield lambda prepared: prepared
         return
@@ -245,12 +246,12 @@ def _prepare_start(settings: Settings, start: Start, sockets: Sockets, *, is_fai
     data_dir.create_directories(directory)
     try:
         database_run.take_over(start, settings, print_line)
-        sealed = (directory.cluster / STATE_FILE).exists() or (directory.secrets / credentials.ROOT_FILE).exists()
+        sealed = exists(directory.cluster / STATE_FILE) or exists(directory.secrets / credentials.ROOT_FILE)
         keys = credentials.master_keys(settings, directory, create=not sealed and settings.restore_from is None)
         sealer = Sealer(keys[0], os.urandom, keys[1:])
         sources = ClockAndIds(_now_ms, lambda: make_id(_now_ms(), os.urandom(10)))
-        is_new = not sealed and not directory.database.exists() and settings.restore_from is None
-        if not directory.database.exists():
+        is_new = not sealed and not exists(directory.database) and settings.restore_from is None
+        if not exists(directory.database):
             control_plane.check_seed(settings, sealer, sources)
         root = control_plane.prepare_control_state(directory, sealer, sources, settings, print_line)
         if root.generated_now:  # printed before anything else can fail: they are printed only once

@@ -28,6 +28,7 @@ from app.core.errors import Full, StoreError, Unavailable
 from app.core.limits import READY_SECONDS_MAX
 from app.operations.node.data_dir import CannotStart, InvalidSetting
 from app.runtime import service_manager
+from app.runtime.presence import exists
 from app.runtime.process import adopt_orphans, descendants, give_terminal, lead_group, reap_orphans
 from migrations.run import MigrationError, MigrationPending
 from roles.node import inherited_config
@@ -65,7 +66,7 @@ class ChildProcess:
     def start(self) -> bool:
         """Start it in this process group, if the file it needs exists; returns whether it was started. Its ports stay
         open exactly as long as its processes live."""
-        if self.needs is not None and not self.needs.exists():
+        if self.needs is not None and not exists(self.needs):
             return False
         descriptors = (*self.descriptors, *(listener.fileno() for listener in self.listeners))
         if self.forked is not None and self.forked.start(self.arguments, self.environment, descriptors):

@@ -28,6 +28,7 @@ from app.operations.storage import stores
 from app.ports.metadata import MetadataStore
 from app.runtime import disk_space
 from app.runtime.durable_files import sync_directory
+from app.runtime.presence import exists
 from app.runtime.telemetry.tolerated import warn_on_error
 from app.services.lookups import has_note
 from roles.jobs.takeover import (
@@ -88,7 +89,7 @@ def destination_problems(settings: Settings, volume: Path, survey: VolumeSurvey 
 
 def _nearest(path: Path) -> Path:
     """The directory itself, or the one in which it would be created."""
-    return next(filter(Path.exists, (path, *path.parents)))
+    return next(filter(exists, (path, *path.parents)))
 
 
 class Takeover:
@@ -113,7 +114,7 @@ class Takeover:
                 if pid := self._drive.server_pid():
                     raise CannotStart(f"MinIO (process {pid}) is running on {self._volume}; stop it first")
                 self._activity = self._drive.activity()
-                if not (self._settings.data_dir / MARKER).exists():  # a lost database may have a standby
+                if not exists(self._settings.data_dir / MARKER):  # a lost database may have a standby
                     self._check_new()
                 yield
         except (OSError, sqlite3.Error, StoreError, CommandRefused) as error:
@@ -169,7 +170,7 @@ class Takeover:
             raise InvalidSetting(self._refusal([*changes, advice]))
         if found.count and survey.problems.count and takeover.state not in _ENDED:  # unreadable is not deleted
             raise InvalidSetting(self._refusal(survey.problems.lines()))
-        if takeover.state == "finished" and (not self._index.exists() or (self._volume / BEING_DELETED).exists()):
+        if takeover.state == "finished" and (not exists(self._index) or exists(self._volume / BEING_DELETED)):
             raise InvalidSetting(
                 f"MinIO has been started on {self._volume}, apparently after its files were deleted. Keep "
                 f"{self._settings.data_dir}, which may be the only copy, and move {self._drive.system} elsewhere"
@@ -198,7 +199,7 @@ class Takeover:
     def why_stop(self) -> str:
         """Not "" once MinIO has used the volume since the start."""
         with warn_on_error("cannot check whether MinIO uses the volume", OSError, path=str(self._volume)):
-            if self._drive.activity() != self._activity and (self._drive.system / "format.json").exists():
+            if self._drive.activity() != self._activity and exists(self._drive.system / "format.json"):
                 return f"MinIO is using {self._volume}, so the two servers would diverge. Stop MinIO, and start again"
         return ""
 
@@ -214,7 +215,7 @@ class Takeover:
                 yield
             finally:
                 self._survey = None
-                if self._draft.exists():
+                if exists(self._draft):
                     self._draft.unlink()
         finally:
             os.close(lock)

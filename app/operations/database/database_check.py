@@ -24,6 +24,7 @@ from app.operations.database import standbys, state_files
 from app.operations.node.data_dir import DataDir
 from app.operations.node.server_places import Survey
 from app.operations.options import NodeOptions
+from app.runtime.presence import exists, matching
 
 
 class Checked(NamedTuple):
@@ -44,7 +45,7 @@ def check_server(settings: NodeOptions, survey: Survey, *, is_running: bool) -> 
     root = survey.primary
     database, lineage = check_database(DataDir(root).database, survey, is_running=is_running)
     yield database
-    if root.exists():
+    if exists(root):
         yield from _check_files(settings, survey, lineage)
     recorded = [survey.record.path_of(place) for place in survey.record.standbys] if survey.record else []
     for path in recorded:
@@ -53,7 +54,7 @@ def check_server(settings: NodeOptions, survey: Survey, *, is_running: bool) -> 
         else:
             yield _check_standby(settings, survey, path, compare=not database.problem)
     for path in dict.fromkeys((root, *survey.present.values())):
-        if path not in (root, *recorded) and DataDir(path).database.exists():
+        if path not in (root, *recorded) and exists(DataDir(path).database):
             doubt = "; it may have changes that the database lacks" if database.problem else ""
             yield Checked("outdated", path, detail=_position_of(DataDir(path).database) + doubt)
         for folder in set_aside.folders_in(path):
@@ -64,8 +65,8 @@ def check_database(database: Path, survey: Survey | None, *, is_running: bool) -
     """Lineage, structure and page checksums. Without `survey` the lineage is not compared."""
     lineage = Lineage()
     try:
-        if not database.exists() or not database.stat().st_size:
-            return Checked("database", database, "is empty" if database.exists() else "is missing"), lineage
+        if not exists(database) or not database.stat().st_size:
+            return Checked("database", database, "is empty" if exists(database) else "is missing"), lineage
         with read_only(database, is_in_use=is_running) as db:
             lineage, schema = read_lineage(db), schema_version(db)
             problem = shortfall(lineage, survey.witnesses if survey else ())
@@ -108,7 +109,7 @@ def _check_standby(settings: NodeOptions, survey: Survey, path: Path, *, compare
             if not problem and _has_digests(database, path):
                 problem = verify_logs(database, path)
             problem = problem or (compare_standby(database, path) if compare else _shortfall_at_rest(own, survey))
-        if not problem and root.exists() and standbys.files_problem(settings, root, path):
+        if not problem and exists(root) and standbys.files_problem(settings, root, path):
             with commits_stopped(database):  # the files may have been changing
                 problem = standbys.files_problem(settings, root, path)
     except (Corrupt, OSError, sqlite3.Error) as error:
@@ -119,7 +120,7 @@ def _check_standby(settings: NodeOptions, survey: Survey, path: Path, *, compare
 
 def _shortfall_at_rest(standby: Path, survey: Survey) -> str:
     """The lineage of a standby can be read only when it has no logs."""
-    if any(standby.parent.glob("*.log")):
+    if matching(standby.parent, "*.log"):
         return ""
     with read_only(standby) as db:
         return shortfall(read_lineage(db), survey.witnesses)
@@ -127,18 +128,18 @@ def _shortfall_at_rest(standby: Path, survey: Survey) -> str:
 
 def _has_digests(database: Path, standby: Path) -> bool:
     """The link has that of the current log, within the boot that wrote it."""
-    if not os.path.exists(link_path(database)) or not (standby / DATABASE_FOLDER / CURRENT).exists():
+    if not os.path.exists(link_path(database)) or not exists(standby / DATABASE_FOLDER / CURRENT):
         return False
     return read_link(database).boot == boot_id()
 
 
 def _position_of(database: Path) -> str:
-    if not database.exists():
+    if not exists(database):
         return "no database"
     try:
         with read_only(database) as db:
             lineage = read_lineage(db)
     except (Corrupt, UnicodeDecodeError, sqlite3.Error):
         return "unreadable database"
-    logs = any(database.parent.glob("*.log")) * " or later"
+    logs = any(matching(database.parent, "*.log")) * " or later"
     return f"id {lineage.database_id}, position {lineage.position}{logs}" if lineage.runs else "no position"

@@ -28,6 +28,7 @@ from app.operations.node.server_places import FOLDER, Survey, read_own_places, s
 from app.operations.options import NodeOptions
 from app.runtime import disk_space
 from app.runtime.minio_drives import why_in_bucket
+from app.runtime.presence import exists, matching
 from app.runtime.side_thread import call_within, map_concurrently, require_writable
 
 RECOVERY_PAGE: Final = "docs/reference/recovery.md"
@@ -118,7 +119,7 @@ def claim(survey: Survey, path: Path) -> int:
     """Take the lock. A lost marker is replaced where a record or a witness shows whose directory this is."""
     evidence = survey.evidence.get(path)
     is_known = survey.place_at(path) or (evidence and evidence.database)
-    if is_known and not ((path / MARKER).exists() and data_dir.is_marker((path / MARKER).read_bytes())):
+    if is_known and not (exists(path / MARKER) and data_dir.is_marker((path / MARKER).read_bytes())):
         set_aside(path, [MARKER], now_ms())
         data_dir.create_marker(path, os.urandom(16).hex(), now_ms())
     return data_dir.claim(path, os.urandom(16).hex(), now_ms())
@@ -210,14 +211,12 @@ def _is_locked(path: Path) -> bool:
 def _is_new(survey: Survey) -> bool:
     """Whether there is no database, and no sign that there ever was one. Earlier releases left no witnesses."""
     directory = DataDir(survey.primary)
-    if survey.witnesses or directory.history.exists() or directory.traces.exists():
+    if survey.witnesses or exists(directory.history) or exists(directory.traces):
         return False
-    if directory.database.exists() and (
-        directory.database.stat().st_size or Path(f"{directory.database}-wal").exists()
-    ):
+    if exists(directory.database) and (directory.database.stat().st_size or exists(Path(f"{directory.database}-wal"))):
         return False
     devices = [directory.device, *(path.parent for path in survey.configured[1:])]
-    return not any(next((device / "segments").glob("*.seg"), None) for device in devices)
+    return not any(matching(device / "segments", "*.seg") for device in devices)
 
 
 def _lineage(found: Inspection) -> Lineage:
@@ -283,7 +282,7 @@ def _refusal(survey: Survey, found: Mapping[Path, Inspection]) -> CannotStart:
     if refusal := _separate_histories(survey):
         return refusal
     own = found.get(survey.primary)
-    stale = [path for path in survey.present.values() if path not in recorded and DataDir(path).database.exists()]
+    stale = [path for path in survey.present.values() if path not in recorded and exists(DataDir(path).database)]
     if complete := histories.complete_copy(survey, stale):
         accept = f"`zapfs database accept --from {shell_word(str(complete))}` uses a copy with all known changes"
     elif own is not None and own.lineage is not None:

@@ -28,6 +28,7 @@ from app.operations.node.data_dir import MARKER, DataDir
 from app.operations.node.server_places import Survey
 from app.operations.options import NodeOptions
 from app.runtime.durable_files import make_directory, sync_directory, sync_file
+from app.runtime.presence import exists
 from app.runtime.side_thread import call_within
 from migrations.run import migrate_sqlite
 
@@ -68,7 +69,7 @@ def accept_database(
     database_run.write_link(directory.root, lineage.witness)
     database_run.write_witnesses(directory.root)
     for path in survey.present.values():
-        if path != directory.root and DataDir(path).database.parent.exists():
+        if path != directory.root and exists(DataDir(path).database.parent):
             try:
                 names = [DATABASE_FOLDER, CONTROL_STATE, SECRETS]
                 kept = call_within(PLACE_SECONDS_MAX, aside.set_aside, path, names, now_ms())
@@ -110,7 +111,7 @@ def take_newest_state(settings: NodeOptions, survey: Survey, source: Path, say: 
 def _keep_log(directory: DataDir, say: Callable[[str], object]) -> None:
     """SQLite applies a damaged log up to the damage and then deletes it, with the commits that follow."""
     log = Path(f"{directory.database}-wal")
-    if log.exists() and log.stat().st_size:
+    if exists(log) and log.stat().st_size:
         kept = aside.new_folder(directory.root, now_ms()) / DATABASE_FOLDER
         make_directory(kept)
         for path in (directory.database, log):

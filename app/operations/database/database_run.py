@@ -56,6 +56,7 @@ from app.operations.node.data_dir import DataDir, tolerating_full_disk
 from app.operations.options import NodeOptions
 from app.operations.storage.known_devices import KnownDevices
 from app.runtime.durable_files import sync_directory
+from app.runtime.presence import exists, matching
 from app.runtime.side_thread import call_all, call_within, map_concurrently
 from app.runtime.telemetry.tolerated import warn_on_error
 from app.services.isolation import ISOLATION_NOTE
@@ -198,10 +199,10 @@ def _create_database(database: Path) -> None:
     """It gets its name only when it is complete. After an interrupted first start, the next one would take a file
     without tables for a lost database."""
     partial_file = database.with_name(f"{database.name}.new")
-    for leftover in database.parent.glob(f"{partial_file.name}*"):
+    for leftover in matching(database.parent, f"{partial_file.name}*"):
         leftover.unlink()
     migrate_sqlite(partial_file)
-    if Path(f"{partial_file}-wal").exists():  # SQLite does not report a failed checkpoint when it closes
+    if exists(Path(f"{partial_file}-wal")):  # SQLite does not report a failed checkpoint when it closes
         raise OSError(f"{partial_file} could not be written; check the disk and its free space")
     Path(f"{partial_file}.migrate").unlink()
     Path(f"{database}-wal").unlink(missing_ok=True)  # SQLite would apply it to the new file
@@ -302,7 +303,7 @@ def _catch_up(log: Path | None, head: SumsHead, standby: Path) -> None:
 
 def _set_rejected_aside(start: Start, say: Say) -> None:
     for path, found in start.rejected.items():
-        if found.is_transient or not found.database.parent.exists() or _is_outdated(found, start.chosen):
+        if found.is_transient or not exists(found.database.parent) or _is_outdated(found, start.chosen):
             continue
         try:
             kept = call_within(PLACE_SECONDS_MAX, set_aside, path, [DATABASE_FOLDER], now_ms())
@@ -348,7 +349,7 @@ def evidence_tasks(directory: Path) -> dict[Path, Callable[[], object]]:
     raise OSError and StoreError, and so does this function."""
     evidence, found = read_evidence(directory), records.read_record(directory)
     tasks: dict[Path, Callable[[], object]] = {}
-    if (device := DataDir(directory).device).exists():
+    if exists(device := DataDir(directory).device):
         tasks[device] = partial(copy_evidence, device, evidence)
     for place in found.record.places.keys() - {found.place} if found else ():
         assert found is not None

@@ -31,6 +31,7 @@ from app.operations.options import StorageOptions
 from app.operations.storage import stores
 from app.ports.cluster_database import ClusterDatabase
 from app.runtime.durable_files import write_shared
+from app.runtime.presence import exists
 from migrations.run import is_initialized_mysql
 
 _MARK_FILE: Final = "database.json"
@@ -142,7 +143,7 @@ def _empty_shard(settings: StorageOptions) -> Shard | None:
     """The first without tables."""
     if not settings.metadata_url:
         database = DataDir(settings.data_dir).database
-        return None if database.exists() and database.stat().st_size > 0 else UNSHARDED
+        return None if exists(database) and database.stat().st_size > 0 else UNSHARDED
     addresses = stores.shard_addresses(settings)
     for shard, address in zip(parse_shards(address.shard for address in addresses), addresses, strict=True):
         with stores.shard_cursor(address) as cursor:

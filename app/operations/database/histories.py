@@ -20,6 +20,7 @@ from app.core.lineage import Lineage, Witness, shortfall
 from app.operations.database.state_files import read_state
 from app.operations.node.data_dir import DataDir
 from app.operations.node.server_places import Survey
+from app.runtime.presence import exists
 
 
 class Copy(NamedTuple):
@@ -42,7 +43,7 @@ def read_copies(paths: Iterable[Path]) -> list[Copy]:
 
 def _read_lineage(database: Path) -> Lineage | None:
     try:
-        if not database.exists() or not database.stat().st_size or (database.parent / INCOMPLETE).exists():
+        if not exists(database) or not database.stat().st_size or exists(database.parent / INCOMPLETE):
             return None
         with closing(LogFiles(database.parent)) as logs:
             logs.settle()

@@ -7,6 +7,7 @@ from app.core.health.conditions import Condition
 from app.core.health.database_space import MemberDisks, has_ample_majority, member_conditions
 from app.core.limits import DATABASE_OBSERVATION_SECONDS_MAX
 from app.operations.node.data_dir import DataDir
+from app.runtime.presence import exists
 
 EXCLUSION_SECONDS_MAX: Final = 20.0
 """For the majority to exclude a full member, which takes about 6 s. Members of release 0.5.0 and older never do."""
@@ -33,13 +34,13 @@ class MemberSpace:
             if self._full_since_s is None:
                 self._full_since_s = now_s
             is_overdue = now_s - self._full_since_s >= EXCLUSION_SECONDS_MAX
-            if is_overdue or not has_ample_majority(disks, size) or self._flag.exists():
+            if is_overdue or not has_ample_majority(disks, size) or exists(self._flag):
                 self._rejects_uploads = True
                 self._flag.touch()
         elif None not in disks.values():
             self._full_since_s = None
             self._rejects_uploads = False
-            if self._flag.exists():
+            if exists(self._flag):
                 self._flag.unlink()
 
     def conditions(self) -> Iterator[Condition]:

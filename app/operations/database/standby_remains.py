@@ -32,6 +32,7 @@ from app.operations.database.standby_room import ask_disk, measure_free
 from app.operations.database.standbys import PREVIOUS, REMOVED
 from app.operations.node.data_dir import DataDir
 from app.operations.options import NodeOptions
+from app.runtime.presence import exists
 from app.runtime.side_thread import require_writable
 from app.runtime.telemetry.log import Log
 
@@ -187,16 +188,16 @@ def _attributes(place: Place) -> Attributes:
 def _whole_copies(path: Path) -> list[Path]:
     """Without a copy that was being created or deleted, which nothing can use."""
     folders = [path / name for name in (DATABASE_FOLDER, PREVIOUS) if _has_files(path, name)]
-    return [folder for folder in folders if not (folder / INCOMPLETE).exists()]
+    return [folder for folder in folders if not exists(folder / INCOMPLETE)]
 
 
 def _is_unfinished(path: Path) -> bool:
-    return (path / DATABASE_FOLDER / INCOMPLETE).exists()
+    return exists(path / DATABASE_FOLDER / INCOMPLETE)
 
 
 def _has_files(path: Path, *names: str) -> bool:
     """Raises OSError for a folder that cannot be read."""
-    return any(any((path / name).iterdir()) for name in names if (path / name).exists())
+    return any(any((path / name).iterdir()) for name in names if exists(path / name))
 
 
 def _state_problem(path: Path, state: ClusterState) -> str:
@@ -216,7 +217,7 @@ def _is_in_doubt(directory: DataDir) -> bool:
     if standbys.own_record(directory).doubted_disks or read_link(directory.database).detail:
         return True
     try:
-        with read_only(directory.database, is_in_use=Path(f"{directory.database}-shm").exists()) as db:
+        with read_only(directory.database, is_in_use=exists(Path(f"{directory.database}-shm"))) as db:
             row = db.execute("SELECT document FROM note WHERE name = ?", (PAUSE_NOTE,)).fetchone()
     except sqlite3.Error as error:
         raise Unavailable(f"{directory.database}: {error}") from error

@@ -19,6 +19,7 @@ from app.core.limits import PLACE_SECONDS_MAX, WAL_BYTES_MAX
 from app.operations.node.data_dir import DataDir
 from app.operations.options import NodeOptions
 from app.runtime import disk_space
+from app.runtime.presence import exists
 from app.runtime.side_thread import SideCall, SideThread
 from app.runtime.telemetry.tolerated import warn
 
@@ -51,7 +52,7 @@ def by_room(
 def measure_free(place: Path) -> int | None:
     """The free bytes on the disk of a place, which need not exist yet. None if they are unknown."""
     try:
-        return ask_disk(place, lambda: disk_space.free_bytes(place if place.exists() else place.parent))
+        return ask_disk(place, lambda: disk_space.free_bytes(place if exists(place) else place.parent))
     except OSError as error:
         warn("directory unusable for a standby", error, path=str(place))
         return None

@@ -32,6 +32,7 @@ from app.operations.database.standbys import StandbyTarget
 from app.operations.database.state_files import CHECKED
 from app.operations.node.data_dir import DataDir
 from app.operations.options import NodeOptions
+from app.runtime.presence import matching
 from app.runtime.side_thread import map_concurrently
 from app.runtime.stalls import BlockCounters
 from app.runtime.tasks import Throttle
@@ -159,7 +160,7 @@ class StandbyUpkeep:
                 record_failure(self._directory.root, f"the standby in {standby.target} {problem}")
                 reason = f"the standby in {standby.target} {problem}; a new one will be created"
                 self._log.write("error", "standby failed", reason=reason)
-        if self._own_files.step([*small_files(self._directory.root), *sorted(self._directory.secrets.glob("*"))]):
+        if self._own_files.step([*small_files(self._directory.root), *matching(self._directory.secrets)]):
             self._turn_to(complete, throttle)
             self._server_files().copy_changes()
 

@@ -45,6 +45,7 @@ from app.operations.storage import known_devices
 from app.operations.storage.known_devices import KnownDevices
 from app.runtime import disk_space, physical_disks
 from app.runtime.abandonment import Abandoned, stop_if_abandoned
+from app.runtime.presence import exists, matching
 from app.runtime.side_thread import call_within, require_writable
 from app.runtime.telemetry.tolerated import warn, warn_on_error
 
@@ -153,8 +154,8 @@ def own_record(directory: DataDir) -> ServerRecord:
 def _is_available(target: StandbyTarget, record: ServerRecord, database_id: str) -> bool:
     """Whether the disk of a place is there. Commits and the upkeep test those that have a standby."""
     if target.place in record.standbys:
-        return call_within(PLACE_SECONDS_MAX, (target.path / records.RECORD_FILE).exists)
-    require_writable(PLACE_SECONDS_MAX, target.path if target.path.exists() else target.path.parent)
+        return call_within(PLACE_SECONDS_MAX, exists, target.path / records.RECORD_FILE)
+    require_writable(PLACE_SECONDS_MAX, target.path if exists(target.path) else target.path.parent)
     return call_within(PLACE_SECONDS_MAX, server_places.claim_place, target.place, record, database_id)
 
 
@@ -184,7 +185,7 @@ def space_needed(settings: NodeOptions, place: Path) -> int:
     """The free bytes with which a server could run on a new copy. What an interrupted attempt has copied is reused.
     Raises OSError."""
     folder = place / DATABASE_FOLDER
-    copied = sum(file.stat().st_size for file in folder.glob(DATABASE)) if (folder / INCOMPLETE).exists() else 0
+    copied = sum(file.stat().st_size for file in matching(folder, DATABASE)) if exists(folder / INCOMPLETE) else 0
     return DataDir(settings.data_dir).database.stat().st_size - copied + sqlite_floor(settings.disk_reserve_bytes)
 
 
@@ -198,7 +199,7 @@ def _require_space(settings: NodeOptions, place: Path) -> None:
 
 def _make_room(place: Path, database: Path) -> Path | None:
     folder = place / DATABASE_FOLDER
-    if not folder.exists() or (folder / INCOMPLETE).exists():  # the copy is resumed
+    if not exists(folder) or exists(folder / INCOMPLETE):  # the copy is resumed
         return None
     if not any(folder.iterdir()):
         stop_if_abandoned()
@@ -278,7 +279,7 @@ def remove_copy(path: Path, *, keeps_small_files: bool = False) -> bool:
         return False
     with warn_on_error("files of a standby not removed", OSError, Abandoned, path=str(path)):
         for name in (PREVIOUS, DATABASE_FOLDER):
-            if (path / name).exists() and _remove(path / REMOVED):
+            if exists(path / name) and _remove(path / REMOVED):
                 stop_if_abandoned()
                 (path / name).rename(path / REMOVED)
         return _remove(path / REMOVED)
@@ -291,7 +292,7 @@ def _remove(folder: Path) -> bool:
     with warn_on_error("files of a standby not removed", OSError, Abandoned, path=str(folder)):
         stop_if_abandoned()
         shutil.rmtree(folder, ignore_errors=True)
-        if folder.exists():
+        if exists(folder):
             stop_if_abandoned()
             shutil.rmtree(folder)
         return True

@@ -24,6 +24,7 @@ from app.operations.node.data_dir import MARKER, DataDir, InvalidSetting, is_mar
 from app.operations.options import NodeOptions
 from app.operations.storage import known_devices
 from app.runtime.durable_files import make_directory, write_durably
+from app.runtime.presence import exists
 from app.runtime.telemetry.tolerated import warn_on_error
 
 MASTER_KEY: Final = f"{SECRETS}/{credentials.MASTER_KEY_FILE}"
@@ -125,7 +126,7 @@ def _repair_state(
     problem = state_shortfall(read(directory), witness)
     if not problem:
         return read(directory)
-    if settings.restore_from is not None and not (DataDir(directory).cluster / "state").exists():
+    if settings.restore_from is not None and not exists(DataDir(directory).cluster / "state"):
         return None
     good = {other: state for other in others if (state := read(other)) and not state_shortfall(state, witness)}
     if good:

@@ -26,6 +26,7 @@ from app.operations.options import NodeOptions
 from app.ports.cluster import Cluster
 from app.runtime.durable_files import write_durably
 from app.runtime.new_directories import keeps_files_private
+from app.runtime.presence import exists
 from app.services.context import ClockAndIds, CommandSubmitter, CredentialGenerator
 from app.services.kms import unopenable_reason
 
@@ -105,7 +106,7 @@ def forget_generated(directory: DataDir) -> None:
 
 def installed_root(settings: NodeOptions, directory: DataDir) -> RootCredentials:
     """The root credentials in the control state of a data directory. Raises CannotStart."""
-    if not directory.cluster.exists():
+    if not exists(directory.cluster):
         raise CannotStart(
             f"no credentials were given, and {directory.root} is not the data directory of a server. Specify "
             "--data-dir or --profile, or set ZAPFS_ACCESS_KEY and ZAPFS_SECRET_KEY, or ZAPFS_TOKEN. Under systemd, "

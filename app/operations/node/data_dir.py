@@ -22,6 +22,7 @@ from app.runtime.durable_files import make_directory, sync_directory, sync_file_
 from app.runtime.minio_drives import why_in_bucket
 from app.runtime.mounts import missing_mount
 from app.runtime.new_directories import is_litter, why_unsuitable
+from app.runtime.presence import exists
 
 MARKER = "zapfs.json"
 LOCK = "lock"
@@ -193,7 +194,7 @@ def claim(root: Path, cluster_id: str, now_ms: int, owner: str = "") -> int:
 def free_space_for_start(directory: DataDir) -> None:
     """On a full disk, delete the ballast and the metrics of the last run before anything is written."""
     with suppress(OSError):  # the next write reports a disk that fails
-        if directory.run.exists() and disk_space.free_bytes(directory.root) < _START_BYTES:
+        if exists(directory.run) and disk_space.free_bytes(directory.root) < _START_BYTES:
             for path in (directory.ballast, *directory.metrics.glob("*")):
                 path.unlink(missing_ok=True)
             sync_file_system(directory.root)  # XFS and btrfs free the blocks later
@@ -325,7 +326,7 @@ def inspect_data_dir(root: Path) -> Iterator[bool]:
 
     Raises CannotStart unless `root` is a data directory of this or an older format.
     """
-    if not (root / MARKER).exists():
+    if not exists(root / MARKER):
         raise CannotStart(f"{root} is not a ZapFS data directory: it has no {MARKER}")
     _check_marker(root)
     try:
@@ -352,7 +353,7 @@ def is_stopped(root: Path) -> bool:
 def create_directories(directory: DataDir) -> None:
     """Create the directories, and empty `run`. Raises CannotStart."""
     try:
-        is_same_release = directory.same_release.exists()
+        is_same_release = exists(directory.same_release)
         shutil.rmtree(directory.run, ignore_errors=True)
         directory.run.mkdir(parents=True, exist_ok=True)
         disk_space.disable_copy_on_write(directory.run)
@@ -427,7 +428,7 @@ def _check_marker(root: Path) -> bool:
             raise InvalidSetting(
                 f"data directory {root} has an unfinished restore: repeat `zapfs backup restore` to complete it"
             ) from None
-        if others == ["metadata"] and DataDir(root).database.exists():
+        if others == ["metadata"] and exists(DataDir(root).database):
             return True  # the database of a server that becomes a cluster: docs/reference/disks.md
         if others:
             raise InvalidSetting(
@@ -474,13 +475,13 @@ def take_lock(root: Path) -> int:
                 os.ftruncate(fd, os.pwrite(fd, f"{os.getpid()}\n".encode(), 0))
             return fd
         holder = os.pread(fd, 32, 0).decode("ascii", "replace").strip()
-        if Path("/proc", holder or "?").exists():
+        if exists(Path("/proc", holder or "?")):
             break
         # The holder is dead; the kernel is still ending its child processes.
         time.sleep(_LEFTOVER_SECONDS / _LEFTOVER_TRIES)
     os.close(fd)
     message = f"data directory {root} is in use by another server (process {holder or 'unknown'})"
-    if not Path("/proc", holder).exists():
+    if not exists(Path("/proc", holder)):
         message += (
             ". That process is in another container, or has exited and left a worker that waits for a disk. "
             f"`fuser -v {root / LOCK}` lists the processes"

@@ -13,6 +13,7 @@ from app.core.placement.machine_check import MachineCheck
 from app.core.typed_json import OMITTED_IF_DEFAULT, from_json_reader, to_json
 from app.operations.node.data_dir import DataDir
 from app.runtime.durable_files import delete_durably, write_durably, write_volatile
+from app.runtime.presence import exists
 
 _Record = TypeVar("_Record")
 _RECEIVED: Final = "roster.json"
@@ -77,6 +78,10 @@ class NodeDirectory:
     def certificate_required_file(self) -> Path:
         """Exists while the machine's database member must refuse clients without a certificate."""
         return self.root / "database-requires-certificate"
+
+    def requires_certificate(self) -> bool:
+        """See `certificate_required_file`. Raises OSError."""
+        return exists(self.certificate_required_file)
 
     @property
     def status_file(self) -> Path:

@@ -27,6 +27,7 @@ from app.operations.options import SameOptions, StorageOptions
 from app.runtime import mounts
 from app.runtime.abandonment import stop_if_abandoned
 from app.runtime.durable_files import make_directory
+from app.runtime.presence import exists, is_dir
 from app.runtime.side_thread import SideThread, call_all, call_within
 
 FOLDER: Final = "server"
@@ -233,7 +234,7 @@ def _check_unknown_data_dir(
             f"the database of these devices is in {primary}: set data_dir to that directory, or set `devices` to the "
             f"devices of {data_dir}"
         )
-    if DataDir(data_dir).database.exists() and not is_accepting:
+    if exists(DataDir(data_dir).database) and not is_accepting:
         raise InvalidSetting(
             f"{data_dir} has a database, but {next(iter(present.values()))} belongs to another server: check data_dir "
             "and `devices`. To use this database with these disks, run `zapfs database accept`"
@@ -293,7 +294,7 @@ def register(
 def _exists(path: Path) -> bool:
     """A mistyped or unmounted directory must not become a place, which would count as an absent disk."""
     with suppress(OSError):  # the next start looks again
-        return call_within(PLACE_SECONDS_MAX, lambda: path.is_dir() and not mounts.missing_mount(path))
+        return call_within(PLACE_SECONDS_MAX, lambda: is_dir(path) and not mounts.missing_mount(path))
     return False
 
 
@@ -344,13 +345,13 @@ def claim_place(place: str, record: ServerRecord, database_id: str) -> bool:
     if found.record is not None and found.record.record.server == record.server:
         return found.record.place == place
     witness = found.evidence.database
-    is_blank = found.record is None and not DataDir(path).database.exists()
+    is_blank = found.record is None and not exists(DataDir(path).database)
     if not (witness.database_id == database_id if witness else is_blank):
         return False
     if _is_mounted(path) != record.places[place].is_mounted or mounts.missing_mount(path):
         return False
     has_marker = record.places[place].is_device and not record.places[place].is_preferred
-    if has_marker and not (path.parent / _DEVICE_MARKER).exists():  # an empty mount point
+    if has_marker and not exists(path.parent / _DEVICE_MARKER):  # an empty mount point
         return False
     stop_if_abandoned()
     make_directory(path, 0o700)
@@ -360,7 +361,7 @@ def claim_place(place: str, record: ServerRecord, database_id: str) -> bool:
 
 def is_unmounted(survey: Survey, path: Path) -> bool:
     """Whether a place that had a disk is now at most an empty mount point."""
-    if survey.record is None or survey.place_at(path) or DataDir(path).database.exists():
+    if survey.record is None or survey.place_at(path) or exists(DataDir(path).database):
         return False
     was_mounted = any(one.path == str(path) and one.is_mounted for one in survey.record.places.values())
     return bool(mounts.missing_mount(path)) or (was_mounted and not _is_mounted(path))

@@ -6,6 +6,7 @@ from typing import Any, Final
 
 from app.core.cluster.shared_settings import SettingValues
 from app.runtime.durable_files import make_directory, write_durably
+from app.runtime.presence import exists
 
 FILE_MARK: Final = "@shared/"
 """In a value, it stands for the directory of the files, which differs between machines."""
@@ -26,7 +27,7 @@ def write_files(shared: SettingValues, directory: Path) -> None:
         make_directory(directory, 0o700)
     for name, content in shared.files.items():
         path = directory / Path(name).name
-        if not path.exists() or path.read_bytes() != content:
+        if not exists(path) or path.read_bytes() != content:
             write_durably(path, content)
 
 

@@ -10,6 +10,7 @@ from typing import Final
 from app.core import limits
 from app.core.blob_protocol import ID_BYTES
 from app.core.model import BlobId
+from app.runtime.presence import exists
 
 
 class JournalFile:
@@ -33,7 +34,7 @@ class JournalFile:
 
     def earlier(self) -> Iterator[BlobId]:
         """See CheckJournal. Raises OSError."""
-        if self._appends and self._path.exists():
+        if self._appends and exists(self._path):
             self._count = self._path.stat().st_size // ID_BYTES
             self._report(f"resuming: {self._count} chunks that the interrupted check found intact are not read again")
             with self._path.open("rb") as file:
@@ -41,7 +42,7 @@ class JournalFile:
                     yield blob_id
         elif self._appends:
             self._report("no interrupted check was found; checking everything")
-        elif self._path.exists():
+        elif exists(self._path):
             self._report("starting again; to continue the interrupted check instead, run `zapfs fsck --resume` now")
 
     def add(self, blob_id: BlobId) -> None:
@@ -56,14 +57,14 @@ class JournalFile:
         """Remove the file of a check that is complete."""
         self._unsaved.clear()
         try:
-            if self._path.exists():
+            if exists(self._path):
                 self._path.unlink()
         except OSError as error:
             self._report(f"warning: remove {self._path} before the next `zapfs fsck --resume`: {error}")
 
     def close(self) -> None:
         """Save the rest, unless that would replace the progress of another check."""
-        if self._unsaved and (self._appends or not self._path.exists()):
+        if self._unsaved and (self._appends or not exists(self._path)):
             self._save()
 
     def _save(self) -> None:

@@ -11,6 +11,7 @@ from app.operations.node.data_dir import MARKER
 from app.runtime import physical_disks
 from app.runtime.minio_drives import HIDDEN, drive_around, why_in_bucket
 from app.runtime.mounts import MOUNTS, file_system, missing_mount, mounted_disks, nearest_existing
+from app.runtime.presence import exists, is_dir
 
 
 def check_new_disks(new: Sequence[Path], known: Sequence[Path], fstab: Path | None = None) -> None:
@@ -18,7 +19,7 @@ def check_new_disks(new: Sequence[Path], known: Sequence[Path], fstab: Path | No
     nothing. A known disk that has failed is no obstacle."""
     every = [*_working(known), *new]
     for one, other in combinations(every, 2):
-        if nearest_existing(one).samefile(nearest_existing(other)) and one.exists() and other.exists():
+        if nearest_existing(one).samefile(nearest_existing(other)) and exists(one) and exists(other):
             raise Conflict(f"{one} and {other} are the same directory: list each disk once")
         inner, outer = (one, other) if one.resolve().is_relative_to(other.resolve()) else (other, one)
         if inner.resolve().is_relative_to(outer.resolve()):
@@ -26,9 +27,9 @@ def check_new_disks(new: Sequence[Path], known: Sequence[Path], fstab: Path | No
     root = file_system(Path("/"))
     elsewhere = [path for path in every if file_system(path) != root]
     for path in new:
-        if path.exists() and not path.is_dir():
+        if exists(path) and not is_dir(path):
             raise Conflict(f"{path} is not a directory")
-        if (path / MARKER).exists():
+        if exists(path / MARKER):
             raise Conflict(
                 f"{path} is the data directory of a server: set it as data_dir, and use another directory for this disk"
             )

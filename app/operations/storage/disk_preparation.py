@@ -19,6 +19,7 @@ from app.operations.storage.parallel_recovery import progress_lines, recover_all
 from app.operations.storage.server_disks import ServerDisks, uses_disks
 from app.ports.storage import PreparedDisk
 from app.runtime import physical_disks
+from app.runtime.presence import exists
 from app.runtime.side_thread import require_writable
 from app.services.cluster.disks import DiskChanges
 from app.services.context import ClockAndIds
@@ -33,7 +34,7 @@ def prepare_storage(settings: StorageOptions, sources: ClockAndIds, warn: PrintL
         recover(stores.server_device(settings), warn, progress_lines(settings.data_dir, warn))
         return
     directory = DataDir(settings.data_dir)
-    if directory.device.exists():
+    if exists(directory.device):
         _recover_former_device(settings, directory, warn)
     with closing(StateFileWriter(directory.cluster)) as cluster:
         disks = ServerDisks(settings, lambda: cluster.state().placement)
@@ -68,7 +69,7 @@ def abandon_disk_locks(settings: StorageOptions) -> None:
 def recover_storage(settings: StorageOptions) -> None:
     """Recover all disks that are there, or the one device in the data directory, while no server runs. Raises
     StoreError, OSError."""
-    if DataDir(settings.data_dir).device.exists() or not uses_disks(settings):
+    if exists(DataDir(settings.data_dir).device) or not uses_disks(settings):
         recover(stores.server_device(settings))
     paths = ServerDisks(settings, Placement).known()  # the caller's check reports those that are missing
     recover_all(paths, lambda path, _: recover(local_devices.disk_files(settings, path)), len(paths), do_nothing)

@@ -14,6 +14,7 @@ from typing import Final
 from app.core.health import codes
 from app.core.health.conditions import Condition
 from app.runtime.durable_files import delete_durably, write_shared
+from app.runtime.presence import exists
 from app.services.census.suspects import Suspect
 
 _FILE: Final = "unreadable.json"
@@ -33,7 +34,7 @@ def record(data_dir: Path, others: int, suspects: Sequence[Suspect], now_ms: int
 def hand_over(data_dir: Path, queue: Callable[[Sequence[Suspect]], None]) -> bool:
     """Pass the suspects to `queue`, then delete them. Returns whether there were any. Raises OSError."""
     path = data_dir / _SUSPECTS_FILE
-    if not path.exists():
+    if not exists(path):
         return False
     try:
         suspects = [Suspect.from_json(one) for one in json.loads(path.read_bytes())]
@@ -47,14 +48,14 @@ def hand_over(data_dir: Path, queue: Callable[[Sequence[Suspect]], None]) -> boo
 
 def acknowledge(data_dir: Path) -> None:
     """Stop reporting the objects that were only counted. Raises OSError."""
-    if (data_dir / _FILE).exists():
+    if exists(data_dir / _FILE):
         delete_durably(data_dir / _FILE)
 
 
 def conditions(data_dir: Path) -> list[Condition]:
     """Report the unreadable objects that were only counted."""
     path, found = data_dir / _FILE, "unreadable objects"
-    if not path.exists():
+    if not exists(path):
         return []
     with suppress(OSError, ValueError, TypeError, KeyError, OverflowError):  # the file's presence is the finding
         result = json.loads(path.read_bytes())

@@ -21,6 +21,7 @@ from app.operations.storage.known_devices import ADDED, KnownDevices, relocated
 from app.runtime import mounts
 from app.runtime.durable_files import sync_file_system
 from app.runtime.new_directories import is_litter
+from app.runtime.presence import exists, is_dir
 from app.runtime.side_thread import call_within
 
 
@@ -74,14 +75,14 @@ def _require_own_disk(path: Path, data_dir: Path, old: Device | None) -> None:
 
 
 def _require_empty(files: DeviceFiles) -> None:
-    for entry in sorted(files.root.iterdir()) if files.root.exists() else ():
-        is_unfinished = entry == files.segments and entry.is_dir() and not _has_entries(entry)
+    for entry in sorted(files.root.iterdir()) if exists(files.root) else ():
+        is_unfinished = entry == files.segments and is_dir(entry) and not _has_entries(entry)
         if not (is_litter(entry.name) or is_unfinished or fnmatchcase(entry.name, f"{recovery.MARKER}.*.new")):
             raise Conflict(f"{files.root} is not empty: it contains {inert(entry.name)}. Mount an empty disk there")
 
 
 def _has_entries(directory: Path) -> bool:
-    return directory.is_dir() and any(directory.iterdir())
+    return is_dir(directory) and any(directory.iterdir())
 
 
 def create_directory(path: Path, like: Path) -> None:

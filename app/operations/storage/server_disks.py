@@ -27,6 +27,7 @@ from app.operations.storage.known_devices import REMOVED, KnownDevices, follow_m
 from app.ports.storage import DEVICE_DOWN, DEVICE_UP, DeviceHealth, DeviceStore, PreparedDisk
 from app.runtime import physical_disks
 from app.runtime.mounts import nearest_existing
+from app.runtime.presence import exists
 from app.runtime.side_thread import call_within, require_writable
 from app.runtime.tasks import ThreadPool
 from app.services.placement.former_disk import GrownChunkStore
@@ -247,6 +248,6 @@ def open_chunks(
             fragment_bytes=settings.worker_budget.buffer_bytes,
         )
     )
-    if not DataDir(settings.data_dir).device.exists():
+    if not exists(DataDir(settings.data_dir).device):
         return placed
     return GrownChunkStore(placed, stores.open_chunks(settings, offload))

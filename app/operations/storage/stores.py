@@ -4,7 +4,7 @@ import time
 from collections.abc import Callable
 from contextlib import AbstractContextManager, suppress
 from dataclasses import replace
-from functools import cache
+from functools import cache, partial
 from typing import Any
 
 from app.adapters.metadata import sqlite
@@ -23,6 +23,7 @@ from app.operations.options import StorageOptions
 from app.operations.storage.local_devices import disk_files
 from app.ports.storage import Compressor
 from app.runtime import disk_space
+from app.runtime.presence import exists
 from app.runtime.tasks import ThreadPool
 from app.services.placement.compressed_disk import CompressedDisk, IndexedChunks
 from migrations import run
@@ -139,7 +140,7 @@ def open_metadata(settings: StorageOptions, *, sharing_workers: int = 0) -> SqlS
         from app.adapters.metadata.mysql import MysqlStore  # see shard_addresses
 
         store: SqlStore = MysqlStore(database_address(settings), settings.metadata_connections)
-        store.is_disk_full = _briefly_cached(DataDir(settings.data_dir).database_full.exists)
+        store.is_disk_full = _briefly_cached(partial(exists, DataDir(settings.data_dir).database_full))
         return store
     limit_page_caches(settings.worker_budget.sql_cache_bytes)
     directory = DataDir(settings.data_dir)

@@ -27,6 +27,7 @@ from app.core.limits import (
     TRACES_SEARCHED_MAX,
 )
 from app.core.policy.evaluation import Decision
+from app.runtime.presence import exists
 from app.runtime.telemetry.backwards import end_of_time, lines_backwards
 from app.runtime.telemetry.log import CompletedRequest
 from app.runtime.telemetry.statuses import is_status
@@ -156,7 +157,7 @@ class TraceWriter:
         with suppress(FileNotFoundError):
             if self._path.stat().st_size + len(text) > TRACE_FILE_BYTES:
                 self._path.replace(self._path.with_suffix(_FORMER))
-        if not self._path.exists():
+        if not exists(self._path):
             _prune(self._directory)
         with self._path.open("ab") as file:
             file.write(text)

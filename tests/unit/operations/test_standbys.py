@@ -329,6 +329,28 @@ def test_deleted_credentials_leave_the_standbys_and_a_damaged_key_there_is_repai
     assert key.read_bytes() == (machine.directory.secrets / "master.key").read_bytes()
 
 
+def test_a_secret_that_cannot_be_looked_up_stays_in_the_standbys(machine, monkeypatch):
+    shown = machine.directory.secrets / "root-credentials"
+    shown.write_text("secret")
+    upkeep(machine)
+
+    def fail_there(function):
+        def lookup(path, **options):
+            if path == shown:
+                raise OSError(errno.EIO, "Input/output error")
+            return function(path, **options)
+
+        return lookup
+
+    monkeypatch.setattr(files.ServerFiles, "_changes", lambda *_: [])  # the disk fails after this step
+    for name in ("stat", "lstat"):
+        monkeypatch.setattr(os, name, fail_there(getattr(os, name)))
+    with closing(standbys.server_files(machine.in_use, files.SECRETS)) as copies:
+        copies.copy_changes()
+    assert [(machine.place(name).secrets / shown.name).read_text() for name in "ab"] == ["secret"] * 2
+    assert len(read_link(machine.directory.database).standbys) == 2
+
+
 def writer_of(machine: Machine) -> "closing[StateFileWriter]":
     copy = server_places.copied_files(machine.in_use, CONTROL_STATE)
     return closing(StateFileWriter(machine.directory.cluster, copy=copy))
