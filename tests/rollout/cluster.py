@@ -98,7 +98,7 @@ def wheelhouse_of(tree: Path, wheels: Path) -> Path:
     pip = (sys.executable, "-m", "pip", "wheel", "--quiet", "--find-links", wheels, "--wheel-dir", wheels)
     pins = tree / "requirements.txt"
     has_same_pins = pins.read_text() == (ROOT / "requirements.txt").read_text()
-    call(*pip, "--no-deps" if has_same_pins else f"--constraint={pins}", f"{tree}[amqp,kafka,nats,redis]")
+    call(*pip, "--no-deps" if has_same_pins else f"--constraint={pins}", f"{tree}[amqp,c-parser,kafka,nats,redis]")
     return wheels
 
 
