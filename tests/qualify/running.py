@@ -10,6 +10,7 @@ from deploy.needs import PATH
 from tests.qualify.results import FAILED, MISSED, PASSED
 from tests.qualify.suites import Suite
 from tests.scale.goals import GOAL_MISSED
+from tests.support.server import ROOT
 
 _AT_ONCE = 2
 _POLL_SECONDS = 0.1
@@ -45,7 +46,7 @@ class _Attempt:
         with log.open("ab") as file:
             command = ["bash", "-c", suite.command]
             self.process = subprocess.Popen(
-                command, env=environment, stdin=subprocess.DEVNULL, stdout=file, stderr=file
+                command, cwd=ROOT, env=environment, stdin=subprocess.DEVNULL, stdout=file, stderr=file
             )
 
     def verdict(self) -> str:

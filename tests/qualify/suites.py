@@ -17,7 +17,8 @@ from tests.integration.s3_tests import commit_of
 from tests.qualify.coverage import covered_paths
 from tests.support.server import ROOT
 
-PYTHON = shlex.quote(sys.executable)
+PYTHON = shlex.quote(sys.executable.removeprefix(f"{ROOT}/"))
+"""Without the checkout's path, so that results still count after it has moved."""
 _MEMBER_TESTS = "tests/system/cluster/test_replicated_database.py tests/chaos/test_sick_machine.py"
 
 

@@ -76,6 +76,10 @@ def test_a_fix_in_an_s3_handler_selects_at_most_three_hours_of_suites():
     assert sum(MINUTES[name] for name in names) <= 180
 
 
+def test_no_command_depends_on_the_location_of_the_checkout():
+    assert [suite.name for suite in DEFAULT if f"{ROOT}/" in suite.command] == []
+
+
 def test_dating_the_changelog_selects_only_the_gate_and_the_manual():
     assert {suite.name for suite in selected_after("CHANGELOG.md")} == {"gate", "docs"}
 
