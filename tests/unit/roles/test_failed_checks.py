@@ -39,7 +39,9 @@ def test_unknown_free_space_of_the_database_disk_is_a_failed_check(tmp_path, mon
     assert (condition.code, condition.subject) == (codes.CHECK_FAILED.code, "database disk")
 
 
-def test_precondition_that_fails_during_the_check_is_named_instead_of_the_database(tmp_path):
+def test_precondition_that_fails_during_the_check_is_named_instead_of_the_database(tmp_path, monkeypatch):
+    empty_disk = SimpleNamespace(f_files=0, f_bavail=1 << 30, f_blocks=1 << 30, f_frsize=4096)
+    monkeypatch.setattr("os.statvfs", lambda _: empty_disk)
     failed = []
 
     def lease_take(*_):
