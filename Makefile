@@ -70,7 +70,7 @@ docs: $(SPHINX) ## build the manual's site in build/site; a broken link fails th
 	@echo "make: open build/site/index.html"
 
 test: $(QUICK) ## run the quick tests, with a real server and a small cluster; needs no root
-	$(BIN)/python -m pytest -n $(WORKERS) --suite quick
+	$(BIN)/python -m pytest -n $(WORKERS) --suite quick -o tmp_path_retention_policy=failed
 
 define system_tests
 @echo "make: the tests download MinIO, mc, Helm, actionlint and AWS CLI v2 from conda-forge, and MariaDB 11 from Debian 13, into $$($(BIN)/python deploy/needs.py cache)"
