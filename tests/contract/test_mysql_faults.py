@@ -119,7 +119,11 @@ def test_a_connection_lost_before_the_commit_is_not_noticed(store: MysqlStore, l
     through.close()
 
 
-@pytest.mark.parametrize("word", [b"SET NAMES", b"idle_transaction_timeout", b"@@hostname"])
+# A single MySQL server gets no limit for idle transactions.
+LOGIN_STEPS = [b"SET NAMES", *([] if sql_server.ON_MYSQL else [b"idle_transaction_timeout"]), b"@@hostname"]
+
+
+@pytest.mark.parametrize("word", LOGIN_STEPS)
 def test_a_connection_lost_during_its_login_is_not_noticed(store: MysqlStore, line: Line, word: bytes) -> None:
     through = MysqlStore(line.url, 1)
     made = through.commit(inline(b"k"))
