@@ -248,12 +248,16 @@ class Load:
             thread.start()
         return self
 
-    def stop(self) -> Figures:
-        """End after the requests in flight, read everything back, and give the figures of all."""
+    def halt(self) -> None:
+        """End after the requests in flight."""
         self._stop.set()
         for thread in self._threads:
             thread.join(90)
             assert not thread.is_alive(), "a client does not end"
+
+    def stop(self) -> Figures:
+        """Halt, read everything back, and give the figures of all."""
+        self.halt()
         total = Figures()
         for one in self.applications:
             one.check()

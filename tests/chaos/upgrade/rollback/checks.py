@@ -40,7 +40,8 @@ class Clients:
             yield
             self._await_calls()
         finally:
-            figures = load.stop()
+            load.halt()  # after a failure the server may be down, and reading everything would take half an hour
+        figures = load.stop()
         assert not figures.wrong, figures.wrong
         assert may_fail or not figures.failed, figures.failed
         for each in self._applications:
