@@ -48,7 +48,7 @@ from app.operations.storage.known_devices import REMOVED, KnownDevices
 from app.ports.storage import ChunkStore
 from app.runtime.durable_files import make_directory, sync_directory, sync_file, write_durably
 from app.runtime.new_directories import is_litter
-from app.runtime.presence import exists, matching
+from app.runtime.presence import exists
 from app.runtime.tasks import ThreadPool
 from app.runtime.telemetry.tolerated import warn_on_error
 
@@ -234,8 +234,7 @@ def _stage_control_state(
     of replacing the newest surviving state."""
     manifest, source = chosen[0].manifest, chosen[1]
     stage = DataDir(settings.data_dir / _STAGE)
-    disks = *settings.devices, *settings.standby_dirs
-    standbys = [path.parent for disk in disks for path in matching(Path(disk, "server"), "cluster")]
+    standbys = [Path(disk, "server") for disk in (*settings.devices, *settings.standby_dirs)]
     places = list(dict.fromkeys([current, settings.data_dir, *standbys]))
     key_sets = _key_sets(settings, request.keys, [*(place / _KEY for place in places), source / checkpoints.MASTER_KEY])
     surviving = _surviving_states(places, manifest.root_id, request)

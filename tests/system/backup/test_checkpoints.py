@@ -4,6 +4,7 @@ import json
 import random
 import shutil
 import sqlite3
+import sys
 import time
 from contextlib import closing
 from dataclasses import replace
@@ -46,6 +47,19 @@ def test_server_is_recovered_from_two_of_four_disks_without_its_data_directory(t
         assert read_everything(server) == objects
         complete_upload(server.client())
         assert json.loads(server.admin("gc", "status", "--json"))["safety"]["paused"]
+
+
+def test_a_disk_that_cannot_be_read_does_not_prevent_a_restore(tmp_path):
+    server = server_at(tmp_path, "server", 4)
+    with server:
+        store_every_kind(server.client())
+        zapfs(server, "checkpoint", "create")
+        server.stop()
+    (tmp_path / "server-disk3").chmod(0)
+    server.zapfs = ("setpriv", "--bounding-set", "-dac_override,-dac_read_search", sys.executable, "-m", "app.cli")
+    restored = zapfs(server, "checkpoint", "restore")
+    assert "Permission denied" in restored.stderr
+    assert "objects whose data is gone: 0" in restored.stdout
 
 
 def test_restore_recovers_deleted_objects_and_lists_losses(tmp_path):
