@@ -72,6 +72,10 @@ def test_no_lookup_of_a_file_takes_an_error_for_absence():
     assert found == exemptions.NOT_PATHS
 
 
+def test_the_program_that_reads_an_index_runs_without_the_package():
+    assert [name for name in imported(ROOT / "app/adapters/storage/index_walk.py") if name.startswith("app")] == []
+
+
 def test_this_python_has_every_name_that_depends_on_its_build():
     """The qualification runs this with conda-forge's Python, which finds the names that RARE_NAMES lacks."""
     modules = {name: import_module(name) for name in ("errno", "fcntl", "mmap", "os", "resource", "select", "socket")}

@@ -21,8 +21,6 @@ from typing import Any, Final
 import lmdb
 import xxhash
 
-from app.runtime.presence import exists
-
 ENTRY: Final = struct.Struct(">QQI32s16s")
 """Segment id, offset, length, chunk id, reference id."""
 COUNTS: Final = struct.Struct(">qqqqQ?q")
@@ -69,7 +67,7 @@ def entry_digest(blob_id: bytes, value: bytes) -> int:
 
 def has_recent(path: str) -> bool:
     """Whether an index directory has recent changes. LMDB takes an empty file for a new one."""
-    return exists(f"{path}/{RECENT_FILE}") and os.path.getsize(f"{path}/{RECENT_FILE}") > 0
+    return os.path.exists(f"{path}/{RECENT_FILE}") and os.path.getsize(f"{path}/{RECENT_FILE}") > 0
 
 
 def is_address_space_limited() -> bool:
