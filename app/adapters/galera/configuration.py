@@ -170,7 +170,8 @@ def accounts_script(options: MemberOptions, local: LocalAccess) -> str:
         "(id INT PRIMARY KEY, bytes_free BIGINT, bytes_total BIGINT, measured_s BIGINT) ENGINE = MEMORY",
         # Replacing a view calls chown, which is denied until a service of 0.5.0 is restarted with its new unit.
         f"DROP VIEW IF EXISTS {MEMBER_ZONE_VIEW}",
-        f"CREATE SQL SECURITY INVOKER VIEW {MEMBER_ZONE_VIEW} AS SELECT '{escape_string(options.zone)}' AS name",
+        f"CREATE OR REPLACE SQL SECURITY INVOKER VIEW {MEMBER_ZONE_VIEW} "  # a damaged one is not dropped
+        f"AS SELECT '{escape_string(options.zone)}' AS name",
         f"CREATE OR REPLACE TABLE {PEER_TABLE} (name VARBINARY(300) PRIMARY KEY, is_poor BOOL, "
         "symptom VARBINARY(64), machine VARBINARY(64), link_symptom VARBINARY(64), measured_s BIGINT, "
         "copied_percent INT) ENGINE = MEMORY",
