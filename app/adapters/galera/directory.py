@@ -21,9 +21,10 @@ from app.core.errors import Corrupt
 from app.core.health.database_space import DatabaseSpace, member_space
 from app.runtime.durable_files import delete_durably, make_directory, sync_directory, sync_file_system, write_shared
 from app.runtime.mounts import missing_mount
-from app.runtime.presence import exists
+from app.runtime.presence import exists, matching
 
-_TABLE_FILES: Final = ("ibdata1", "ib_logfile0", "*/*.ibd", "*/*.frm", "*/*.MA[DI]")
+_SYSTEM_FILES: Final = ("ibdata1", "ib_logfile0")
+_TABLE_FILES: Final = ("*.ibd", "*.frm", "*.MA[DI]")  # in the directory of each database
 _TRANSFER_FILES: Final = ("gvwstate.dat", "*sst_in_progress", "wsrep_sst.pid", "mariabackup.*.log")
 _IGNORED: Final = ("lost+found",)  # a state transfer would delete anything else, such as the snapshots of a NAS
 
@@ -109,7 +110,9 @@ class MemberDirectory:
         if not self._entries() and (problem := missing_mount(self.data)):
             raise OSError(problem)
         make_directory(self.data, 0o700, parents=True)
-        tables = [str(path.relative_to(self.data)) for pattern in _TABLE_FILES for path in self.data.glob(pattern)]
+        files = [path for name in _SYSTEM_FILES for path in matching(self.data, name)]
+        files += (path for entry in self._entries() for pattern in _TABLE_FILES for path in matching(entry, pattern))
+        tables = [str(path.relative_to(self.data)) for path in files]
         write_shared(self._joining, json.dumps({"directory": str(self.data.resolve()), "files": tables}).encode())
 
     def complete(self, lineage: MemberLineage) -> None:

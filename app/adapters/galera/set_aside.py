@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from app.core.health.database_space import DatabaseSpace, member_space
-from app.runtime.presence import is_dir, is_symlink
+from app.runtime.presence import is_dir, is_symlink, matching
 
 FOLDER: Final = "set-aside"
 SPARE_SUFFIX: Final = "-spare"
@@ -34,7 +34,7 @@ def space_after(directory: Path, size: int) -> DatabaseSpace:
 
 
 def spares(root: Path) -> list[Path]:
-    return sorted((root / FOLDER).glob(f"*{SPARE_SUFFIX}"))
+    return matching(root / FOLDER, f"*{SPARE_SUFFIX}")
 
 
 def can_rename(source: Path, target: Path) -> bool:

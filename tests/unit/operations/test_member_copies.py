@@ -89,3 +89,23 @@ def test_the_rest_of_data_that_was_being_set_aside_is_recognized(member, monkeyp
     with pytest.raises(OSError, match="power failure"):
         directory.set_aside("now")
     assert directory.has_marker()
+
+
+@pytest.mark.parametrize("folder", ["set-aside", "mysql/zapfs"])
+def test_a_directory_that_cannot_be_listed_does_not_count_as_empty(member, tmp_path, monkeypatch, folder):
+    """Otherwise a spare copy would go unprotected, or half-replaced tables would count as intact."""
+    (tmp_path / "mysql/zapfs").mkdir()
+
+    def failing(function):
+        def listing(path):
+            if str(path) == str(tmp_path / folder):
+                raise PermissionError(errno.EACCES, "Permission denied")  # Path.glob hides it on every version
+            return function(path)
+
+        return listing
+
+    for name in ("listdir", "scandir"):
+        monkeypatch.setattr(os, name, failing(getattr(os, name)))
+    step = member.copies.keep_spares if folder == "set-aside" else member.directory.begin_copy
+    with pytest.raises(PermissionError):
+        step()
