@@ -88,7 +88,8 @@ def test_no_request_fails_from_wheels_on_debian_12_to_the_package_on_debian_13(r
         upgrade_distribution(run, hosts[2])
     assert "failed" not in load.counts, load.errors
     assert load.is_complete
-    assert len(re.findall(r"synced +\d+ +11\.8\.\d+$", first.ssh("zapfs database members"), re.MULTILINE)) == 3
+    upgraded = r"synced +\d+ +11\.8\.\d+ +a restart would need all members$"  # until the upgrade is finalized
+    assert len(re.findall(upgraded, first.ssh("zapfs database members"), re.MULTILINE)) == 3
     assert "unreadable objects: 0" in first.ssh("zapfs fsck")
     for host in hosts:
         assert "system tables upgraded" in host.ssh("journalctl --unit zapfs-node --grep 'for MariaDB 11.8'")
