@@ -13,7 +13,7 @@ from app.core.health.database_space import ALONE_TABLE, MEMBER_DISK_TABLE, MEMBE
 from app.core.limits import MEMBER_PORTS
 from app.core.memory_budgets import galera_cache, redo_log
 from app.core.sick_members import PEER_TABLE
-from app.runtime.presence import exists
+from app.runtime.mounts import nearest_existing
 
 ADMINISTRATOR: Final = "zapfs_supervisor"
 
@@ -147,7 +147,7 @@ def _node_name(options: MemberOptions, name: str) -> str:
 
 def _room_for(local: LocalAccess, name: str) -> int:
     """For a file that is allocated at the start: allow 5 % of the disk, and a quarter of the space available to it."""
-    disk = shutil.disk_usage(next(path for path in (local.data, *local.data.parents) if exists(path)))
+    disk = shutil.disk_usage(nearest_existing(local.data))
     present = sum(file.stat().st_size for file in local.data.glob(name))
     return min(disk.total // 20, (disk.free + present) // 4)
 

@@ -20,7 +20,7 @@ from app.core.database_members import Data, MemberLineage
 from app.core.errors import Corrupt
 from app.core.health.database_space import DatabaseSpace, member_space
 from app.runtime.durable_files import delete_durably, make_directory, sync_directory, sync_file_system, write_shared
-from app.runtime.mounts import missing_mount
+from app.runtime.mounts import missing_mount, nearest_existing
 from app.runtime.presence import exists, matching
 
 _SYSTEM_FILES: Final = ("ibdata1", "ib_logfile0")
@@ -102,7 +102,7 @@ class MemberDirectory:
 
     def space(self) -> DatabaseSpace:
         """Of the disk that has the data, or that will receive it."""
-        disk = shutil.disk_usage(next(path for path in (self.data, *self.data.parents) if exists(path)))
+        disk = shutil.disk_usage(nearest_existing(self.data))
         return member_space(disk.free, disk.total)
 
     def begin_copy(self) -> None:

@@ -28,6 +28,7 @@ from app.operations.storage import stores
 from app.ports.metadata import MetadataStore
 from app.runtime import disk_space
 from app.runtime.durable_files import sync_directory
+from app.runtime.mounts import nearest_existing
 from app.runtime.presence import exists
 from app.runtime.telemetry.tolerated import warn_on_error
 from app.services.lookups import has_note
@@ -78,18 +79,13 @@ def destination_problems(settings: Settings, volume: Path, survey: VolumeSurvey 
     inside = os.path.relpath(settings.data_dir.resolve(), volume.resolve())
     if inside == "." or not inside.startswith("."):
         problems.append(f"MinIO would take the data directory {settings.data_dir} for a bucket; choose another one")
-    free = disk_space.free_bytes(_nearest(settings.data_dir))
+    free = disk_space.free_bytes(nearest_existing(settings.data_dir))
     if survey is not None and free < (needed := needed_bytes(settings, survey)):
         problems.append(
             f"not enough space: the copy needs {format_size(needed)}, and {format_size(free)} is free for "
             f"{settings.data_dir}; `minio_takeover_from` allows a data directory on another disk"
         )
     return problems
-
-
-def _nearest(path: Path) -> Path:
-    """The directory itself, or the one in which it would be created."""
-    return next(filter(exists, (path, *path.parents)))
 
 
 class Takeover:
@@ -100,7 +96,8 @@ class Takeover:
         self._volume = volume
         self._drive = MinioDrive(volume)
         self._index = settings.data_dir / MINIO_INDEX
-        folder = _nearest(settings.data_dir)  # on the file system of the index, without creating the data directory
+        # On the file system of the index, without creating the data directory.
+        folder = nearest_existing(settings.data_dir)
         name = TAKEOVER_DRAFT if folder == settings.data_dir else f".{settings.data_dir.name.lstrip('.')}-{MINIO_INDEX}"
         self._draft = folder / name
         self._activity = ""
