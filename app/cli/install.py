@@ -50,7 +50,7 @@ def run() -> int:
 def _check_system() -> None:
     if os.geteuid() != 0:
         raise CannotStart(f"installing the units requires root. Run `sudo {sys.argv[0]} install`")
-    if not exists(Path("/run/systemd/system")):
+    if not exists("/run/systemd/system"):
         raise CannotStart("systemd does not run on this machine. Start `zapfs server` with its own service manager")
 
 

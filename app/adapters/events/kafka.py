@@ -5,7 +5,6 @@ The key of a message is BUCKET/KEY of the object, so that the events of an objec
 
 import json
 import ssl
-from pathlib import Path
 from typing import Any, Final
 
 from confluent_kafka import KafkaError, KafkaException, Producer
@@ -85,7 +84,7 @@ def _configuration(address: BrokerAddress, password: str, ca: str | None, cert: 
 def _system_authorities() -> str:
     """Where this system has its certificate authorities; librdkafka brings an OpenSSL of its own."""
     paths = ssl.get_default_verify_paths()
-    return next((path for path in (paths.cafile, paths.capath) if path and exists(Path(path))), "probe")
+    return next((path for path in (paths.cafile, paths.capath) if path and exists(path)), "probe")
 
 
 def _object_name(message: bytes) -> bytes:

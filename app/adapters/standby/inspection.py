@@ -94,7 +94,7 @@ def inspect_database(database: Path, witnesses: Sequence[Witness] = ()) -> Inspe
         if not exists(database) or exists(database.parent / INCOMPLETE):
             return replace(found, problem="is missing")
         had_fault = bool(read_fault(database))
-        if os.path.exists(link_path(database)):  # a standby has none, and is dropped when a write to it fails
+        if exists(link_path(database)):  # a standby has none, and is dropped when a write to it fails
             reconcile_cache(database, had_fault=had_fault)
         with closing(LogFiles(database.parent)) as logs:
             if logs.finished():
@@ -197,7 +197,7 @@ def learn_again(database: Path, lineage: Lineage, pages: int) -> None:
 def record_log(database: Path) -> SumsHead:
     """Record the checksums of the frames in SQLite's log, for a database that no other process uses. A connection must
     have recovered the log. Raises OSError, Corrupt."""
-    committed = read_index(database) if os.path.exists(f"{database}-wal") else None
+    committed = read_index(database) if exists(f"{database}-wal") else None
     with closing(PageSums(database)) as sums:
         head = sums.head() or SumsHead()
         if committed is None or not head.lacks(committed):
@@ -210,7 +210,7 @@ def record_log(database: Path) -> SumsHead:
 def fold_log(database: Path) -> None:
     """Leave an inspected standby as a database file with durable checksums and no log. Raises OSError,
     sqlite3.Error."""
-    if os.path.exists(f"{database}-wal"):
+    if exists(f"{database}-wal"):
         with closing(sqlite3.connect(database, isolation_level=None)) as db:
             db.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
     with closing(PageSums(database)) as sums:

@@ -68,7 +68,7 @@ def seed_standby(
 def ship_commits(database: Path) -> None:
     """Complete what is committed; the caller holds the commit lock. Without a wal-index no process has the database
     open, and all of it is in its file."""
-    if exists(Path(f"{database}-shm")):
+    if exists(f"{database}-shm"):
         with closing(LogCopy(str(database), CopyLink(database))) as copy:
             copy.ship()
 

@@ -102,7 +102,7 @@ class DeviceFiles:
 
     def has_segment(self, segment_id: int) -> bool:
         """Whether the file exists, committed or still merging. Raises OSError."""
-        return any(exists(Path(self.path(segment_id, suffix))) for suffix in (MERGING_SUFFIX, SEGMENT_SUFFIX))
+        return any(exists(self.path(segment_id, suffix)) for suffix in (MERGING_SUFFIX, SEGMENT_SUFFIX))
 
     @contextmanager
     def open_for_update(self, segment_id: int, suffix: str = SEGMENT_SUFFIX) -> Iterator[int]:

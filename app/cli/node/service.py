@@ -23,7 +23,7 @@ _FOREGROUND: Final = "add --foreground to run the node in this process"
 
 def service_problems(paths: Sequence[Path]) -> Iterator[str]:
     """Why the service cannot be installed. `paths`: those that it will use."""
-    if not exists(Path("/run/systemd/system")):
+    if not exists("/run/systemd/system"):
         yield f"systemd does not run on this machine; {_FOREGROUND}"
     elif os.geteuid() != 0:
         yield f"installing the service requires root. Use sudo, or {_FOREGROUND}"

@@ -4,7 +4,6 @@
 This process must have no other SQLite connection to the database.
 """
 
-import os
 import sqlite3
 from collections.abc import Iterator
 from contextlib import closing
@@ -101,8 +100,8 @@ def _check_files(settings: NodeOptions, survey: Survey, lineage: Lineage) -> Ite
 def _check_standby(settings: NodeOptions, survey: Survey, path: Path, *, compare: bool) -> Checked:
     root = survey.primary
     database, own = DataDir(root).database, DataDir(path).database
-    has_sums = os.path.exists(f"{own}{SUFFIX}")
     try:
+        has_sums = exists(f"{own}{SUFFIX}")
         with closing(LogFiles(path / DATABASE_FOLDER)) as logs:
             logs.lock(wait=True)
             problem = verify_standby(path) if has_sums else ""
@@ -113,7 +112,7 @@ def _check_standby(settings: NodeOptions, survey: Survey, path: Path, *, compare
             with commits_stopped(database):  # the files may have been changing
                 problem = standbys.files_problem(settings, root, path)
     except (Corrupt, OSError, sqlite3.Error) as error:
-        problem = f"cannot be read ({error})"
+        return Checked("standby", path, f"cannot be read ({error})")
     checks = [*(["page checksums verified"] * has_sums), *(["equal to the database"] * compare)]
     return Checked("standby", path, problem, "" if problem else ", ".join(checks) or "not verified")
 
@@ -128,7 +127,7 @@ def _shortfall_at_rest(standby: Path, survey: Survey) -> str:
 
 def _has_digests(database: Path, standby: Path) -> bool:
     """The link has that of the current log, within the boot that wrote it."""
-    if not os.path.exists(link_path(database)) or not exists(standby / DATABASE_FOLDER / CURRENT):
+    if not exists(link_path(database)) or not exists(standby / DATABASE_FOLDER / CURRENT):
         return False
     return read_link(database).boot == boot_id()
 

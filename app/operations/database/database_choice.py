@@ -213,7 +213,7 @@ def _is_new(survey: Survey) -> bool:
     directory = DataDir(survey.primary)
     if survey.witnesses or exists(directory.history) or exists(directory.traces):
         return False
-    if exists(directory.database) and (directory.database.stat().st_size or exists(Path(f"{directory.database}-wal"))):
+    if exists(directory.database) and (directory.database.stat().st_size or exists(f"{directory.database}-wal")):
         return False
     devices = [directory.device, *(path.parent for path in survey.configured[1:])]
     return not any(matching(device / "segments", "*.seg") for device in devices)

@@ -202,7 +202,7 @@ def _create_database(database: Path) -> None:
     for leftover in matching(database.parent, f"{partial_file.name}*"):
         leftover.unlink()
     migrate_sqlite(partial_file)
-    if exists(Path(f"{partial_file}-wal")):  # SQLite does not report a failed checkpoint when it closes
+    if exists(f"{partial_file}-wal"):  # SQLite does not report a failed checkpoint when it closes
         raise OSError(f"{partial_file} could not be written; check the disk and its free space")
     Path(f"{partial_file}.migrate").unlink()
     Path(f"{database}-wal").unlink(missing_ok=True)  # SQLite would apply it to the new file

@@ -217,7 +217,7 @@ def _is_in_doubt(directory: DataDir) -> bool:
     if standbys.own_record(directory).doubted_disks or read_link(directory.database).detail:
         return True
     try:
-        with read_only(directory.database, is_in_use=exists(Path(f"{directory.database}-shm"))) as db:
+        with read_only(directory.database, is_in_use=exists(f"{directory.database}-shm")) as db:
             row = db.execute("SELECT document FROM note WHERE name = ?", (PAUSE_NOTE,)).fetchone()
     except sqlite3.Error as error:
         raise Unavailable(f"{directory.database}: {error}") from error
