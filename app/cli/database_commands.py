@@ -53,7 +53,7 @@ def run(given: argparse.Namespace, settings: Settings) -> int:
 
 
 def _status(settings: Settings, survey: Survey) -> int:
-    if not exists(survey.primary / MARKER):
+    if not os.path.exists(survey.primary / MARKER):  # the checks report a directory that cannot be read
         return int(print_checks(check_server(settings, survey, is_running=False)))
     with data_dir.inspect_data_dir(survey.primary) as alone:
         return int(print_checks(check_server(settings, survey, is_running=not alone)))

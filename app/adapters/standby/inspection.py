@@ -59,7 +59,10 @@ class Inspection:
 
 def read_only_uri(database: Path, *, is_in_use: bool) -> str:
     """For a connection that recovers the log, but never checkpoints or deletes it, and creates no log."""
-    mode = "mode=ro" if is_in_use or os.path.exists(f"{database}-wal") else "mode=ro&immutable=1"
+    try:
+        mode = "mode=ro" if is_in_use or exists(f"{database}-wal") else "mode=ro&immutable=1"
+    except OSError:
+        mode = "mode=ro"  # SQLite reads the log, or reports the error
     return f"{database.absolute().as_uri()}?{mode}"
 
 

@@ -24,13 +24,14 @@ from app.operations.node.data_dir import DataDir
 from app.operations.node.server_places import Survey
 from app.operations.options import NodeOptions
 from app.runtime.presence import exists, matching
+from app.runtime.telemetry.tolerated import warn_on_error
 
 
 class Checked(NamedTuple):
     """The result of checking one file or database copy.
 
-    `kind`: database, standby, control state, file, outdated or set aside. `problem`: the rest of a sentence about
-    it, "" for none. `detail`: what was verified.
+    `kind`: database, standby, control state, file, directory, outdated or set aside. `problem`: the rest of a sentence
+    about it, "" for none. `detail`: what was verified.
     """
 
     kind: str
@@ -44,20 +45,28 @@ def check_server(settings: NodeOptions, survey: Survey, *, is_running: bool) -> 
     root = survey.primary
     database, lineage = check_database(DataDir(root).database, survey, is_running=is_running)
     yield database
-    if exists(root):
-        yield from _check_files(settings, survey, lineage)
+    try:
+        if has_files := exists(root):
+            yield from _check_files(settings, survey, lineage)
+    except OSError as error:
+        has_files = False
+        yield Checked("directory", root, f"cannot be read ({error})")
     recorded = [survey.record.path_of(place) for place in survey.record.standbys] if survey.record else []
     for path in recorded:
         if path not in survey.copies:
             yield Checked("standby", path, "is missing")
         else:
-            yield _check_standby(settings, survey, path, compare=not database.problem)
+            yield _check_standby(settings, survey, path, compare=not database.problem, has_files=has_files)
     for path in dict.fromkeys((root, *survey.present.values())):
-        if path not in (root, *recorded) and exists(DataDir(path).database):
-            doubt = "; it may have changes that the database lacks" if database.problem else ""
-            yield Checked("outdated", path, detail=_position_of(DataDir(path).database) + doubt)
-        for folder in set_aside.folders_in(path):
-            yield Checked("set aside", folder, detail=_position_of(DataDir(folder).database))
+        try:
+            if path not in (root, *recorded) and exists(DataDir(path).database):
+                doubt = "; it may have changes that the database lacks" if database.problem else ""
+                yield Checked("outdated", path, detail=_position_of(DataDir(path).database) + doubt)
+            for folder in set_aside.folders_in(path):
+                yield Checked("set aside", folder, detail=_position_of(DataDir(folder).database))
+        except OSError as error:
+            if has_files or path != root:
+                yield Checked("directory", path, f"cannot be read ({error})")
 
 
 def check_database(database: Path, survey: Survey | None, *, is_running: bool) -> tuple[Checked, Lineage]:
@@ -97,7 +106,8 @@ def _check_files(settings: NodeOptions, survey: Survey, lineage: Lineage) -> Ite
             )
 
 
-def _check_standby(settings: NodeOptions, survey: Survey, path: Path, *, compare: bool) -> Checked:
+def _check_standby(settings: NodeOptions, survey: Survey, path: Path, *, compare: bool, has_files: bool) -> Checked:
+    """`compare` and `has_files`: whether the database and the files beside it are fit for a comparison."""
     root = survey.primary
     database, own = DataDir(root).database, DataDir(path).database
     try:
@@ -108,7 +118,7 @@ def _check_standby(settings: NodeOptions, survey: Survey, path: Path, *, compare
             if not problem and _has_digests(database, path):
                 problem = verify_logs(database, path)
             problem = problem or (compare_standby(database, path) if compare else _shortfall_at_rest(own, survey))
-        if not problem and exists(root) and standbys.files_problem(settings, root, path):
+        if not problem and has_files and standbys.files_problem(settings, root, path):
             with commits_stopped(database):  # the files may have been changing
                 problem = standbys.files_problem(settings, root, path)
     except (Corrupt, OSError, sqlite3.Error) as error:
@@ -127,9 +137,10 @@ def _shortfall_at_rest(standby: Path, survey: Survey) -> str:
 
 def _has_digests(database: Path, standby: Path) -> bool:
     """The link has that of the current log, within the boot that wrote it."""
-    if not exists(link_path(database)) or not exists(standby / DATABASE_FOLDER / CURRENT):
-        return False
-    return read_link(database).boot == boot_id()
+    if exists(standby / DATABASE_FOLDER / CURRENT):
+        with warn_on_error("the current log of a standby was not verified", OSError):  # not the standby's fault
+            return exists(link_path(database)) and read_link(database).boot == boot_id()
+    return False
 
 
 def _position_of(database: Path) -> str:

@@ -69,13 +69,13 @@ def accept_database(
     database_run.write_link(directory.root, lineage.witness)
     database_run.write_witnesses(directory.root)
     for path in survey.present.values():
-        if path != directory.root and exists(DataDir(path).database.parent):
-            try:
+        try:
+            if path != directory.root and exists(DataDir(path).database.parent):
                 names = [DATABASE_FOLDER, CONTROL_STATE, SECRETS]
                 kept = call_within(PLACE_SECONDS_MAX, aside.set_aside, path, names, now_ms())
                 say(f"the copy in {path} is kept in {kept}")
-            except OSError as error:  # it is not on record any more, and is set aside before its place is used again
-                say(f"warning: the copy in {path} could not be set aside: {error}")
+        except OSError as error:  # it is not on record any more, and is set aside before its place is used again
+            say(f"warning: the copy in {path} could not be set aside: {error}")
 
 
 def take_newest_state(settings: NodeOptions, survey: Survey, source: Path, say: Callable[[str], object]) -> None:
