@@ -107,7 +107,7 @@ def _check_files(settings: NodeOptions, survey: Survey, lineage: Lineage) -> Ite
 
 
 def _check_standby(settings: NodeOptions, survey: Survey, path: Path, *, compare: bool, has_files: bool) -> Checked:
-    """`compare` and `has_files`: whether the database and the files beside it are fit for a comparison."""
+    """Compares it with the database only with `compare`, and with the other files only with `has_files`."""
     root = survey.primary
     database, own = DataDir(root).database, DataDir(path).database
     try:

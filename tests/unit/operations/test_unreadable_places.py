@@ -53,7 +53,7 @@ def test_the_check_names_the_failed_disk_and_verifies_the_standbys(machine, monk
     assert all(f"{machine.place(name).root}: page checksums verified" in printed for name in "ab")
 
 
-def test_a_log_that_cannot_be_looked_up_does_not_make_the_database_look_old(machine, monkeypatch, capsys):
+def test_a_database_with_an_unreadable_log_is_not_reported_as_outdated(machine, monkeypatch, capsys):
     machine.start()
     with machine.killed():
         machine.put("two", "three")
