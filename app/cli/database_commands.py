@@ -4,12 +4,14 @@ Manual: docs/reference/recovery.md.
 """
 
 import argparse
+import errno
 import os
 import shutil
 import sqlite3
 from collections.abc import Callable, Iterable
 from contextlib import closing, suppress
 from dataclasses import replace
+from itertools import chain
 from pathlib import Path
 
 from app.adapters.standby.inspection import INCOMPLETE, integrity_problem, read_only
@@ -19,7 +21,7 @@ from app.config.settings import Settings
 from app.core.cluster.database import ACCEPT_COMMAND
 from app.core.errors import StoreError
 from app.operations.database import database_choice, database_recovery, database_run
-from app.operations.database.database_check import Checked, check_server
+from app.operations.database.database_check import Checked, check_server, unreadable_directory
 from app.operations.database.standby_upkeep import publish_start
 from app.operations.node import data_dir, server_places
 from app.operations.node.data_dir import MARKER, CannotStart, DataDir, DataDirInUse
@@ -43,7 +45,8 @@ def run(given: argparse.Namespace, settings: Settings) -> int:
                 f"{settings.data_dir} is not the data directory of a server; specify the server's --data-dir and "
                 "--devices, or its --config"
             )
-        act_as_owner(next((path for path in (*survey.copies, *survey.present.values()) if exists(path)), Path("/")))
+        places = (*survey.copies, *survey.present.values())
+        act_as_owner(next(filter(os.path.exists, places), Path("/")))  # any readable one shows the owner
         return _status(settings, survey) if given.verb == "status" else _accept(given, settings, survey)
     except (CannotStart, MigrationError, StoreError) as error:
         print_error(str(error))
@@ -53,7 +56,12 @@ def run(given: argparse.Namespace, settings: Settings) -> int:
 
 
 def _status(settings: Settings, survey: Survey) -> int:
-    if not os.path.exists(survey.primary / MARKER):  # the checks report a directory that cannot be read
+    try:
+        has_marker = exists(survey.primary / MARKER)
+    except OSError as error:  # without the lock, the rest may be wrong if the server runs
+        checks = check_server(settings, survey, is_running=False)
+        return int(print_checks(chain([unreadable_directory(survey.primary, error)], checks)))
+    if not has_marker:
         return int(print_checks(check_server(settings, survey, is_running=False)))
     with data_dir.inspect_data_dir(survey.primary) as alone:
         return int(print_checks(check_server(settings, survey, is_running=not alone)))
@@ -104,14 +112,18 @@ def _accept(given: argparse.Namespace, settings: Settings, survey: Survey) -> in
 
 
 def _directory_to_use(survey: Survey, source: Path | None) -> Path:
-    """Where the accepted database will be. It stays on its disk while that of the data directory is not mounted."""
+    """Where the accepted database will be. It stays on its disk while that of the data directory is unavailable."""
     home = survey.configured[0]
     if source is None:
         is_stranger = exists(DataDir(home).database) and not survey.place_at(home)
         return survey.primary if survey.primary in survey.copies and not is_stranger else home
-    if server_places.is_unmounted(survey, home):
-        return next((path for path in survey.present.values() if source.is_relative_to(path)), home)
-    return home
+    try:
+        if not server_places.is_unmounted(survey, home):
+            return home
+    except OSError as error:
+        if error.errno != errno.EIO:
+            raise
+    return next((path for path in survey.present.values() if source.is_relative_to(path)), home)
 
 
 def _require_usable(database: Path, *, force: bool) -> None:

@@ -57,6 +57,7 @@ from app.core.limits import (
 from app.core.model import BucketId
 from app.core.partitions import UNSHARDED
 from app.runtime import disk_space
+from app.runtime.presence import exists
 from app.runtime.tasks import ThreadJob, ThreadPool, seconds_to_moment, wait_or_set
 from app.runtime.telemetry.tolerated import warn_on_error
 
@@ -284,9 +285,9 @@ class SqliteDatabase:
 def open_copy(path: str) -> LogCopy | None:
     """What completes the commits of a server's database; None for another database. A connection must have read the
     database, and be closed before the result. Raises Unavailable, Corrupt."""
-    if not os.path.exists(link_path(path)) and not os.path.exists(f"{path}{SUFFIX}"):
-        return None
     try:
+        if not exists(link_path(path)) and not exists(f"{path}{SUFFIX}"):
+            return None
         return LogCopy(path, CopyLink(path))
     except OSError as error:
         raise Unavailable(f"{error.filename or path}: {error.strerror}; restart the server") from error

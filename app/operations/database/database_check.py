@@ -8,7 +8,7 @@ import sqlite3
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from app.adapters.standby import set_aside
 from app.adapters.standby.copy_check import compare_standby, verify_database, verify_logs, verify_standby
@@ -24,7 +24,8 @@ from app.operations.node.data_dir import DataDir
 from app.operations.node.server_places import Survey
 from app.operations.options import NodeOptions
 from app.runtime.presence import exists, matching
-from app.runtime.telemetry.tolerated import warn_on_error
+
+_DIRECTORY: Final = "directory"
 
 
 class Checked(NamedTuple):
@@ -45,12 +46,9 @@ def check_server(settings: NodeOptions, survey: Survey, *, is_running: bool) -> 
     root = survey.primary
     database, lineage = check_database(DataDir(root).database, survey, is_running=is_running)
     yield database
-    try:
-        if has_files := exists(root):
-            yield from _check_files(settings, survey, lineage)
-    except OSError as error:
-        has_files = False
-        yield Checked("directory", root, f"cannot be read ({error})")
+    files = list(_in_directory(root, _check_files(settings, survey, lineage)))
+    yield from files
+    has_files = bool(files) and files[-1].kind != _DIRECTORY
     recorded = [survey.record.path_of(place) for place in survey.record.standbys] if survey.record else []
     for path in recorded:
         if path not in survey.copies:
@@ -58,15 +56,28 @@ def check_server(settings: NodeOptions, survey: Survey, *, is_running: bool) -> 
         else:
             yield _check_standby(settings, survey, path, compare=not database.problem, has_files=has_files)
     for path in dict.fromkeys((root, *survey.present.values())):
-        try:
-            if path not in (root, *recorded) and exists(DataDir(path).database):
-                doubt = "; it may have changes that the database lacks" if database.problem else ""
-                yield Checked("outdated", path, detail=_position_of(DataDir(path).database) + doubt)
-            for folder in set_aside.folders_in(path):
-                yield Checked("set aside", folder, detail=_position_of(DataDir(folder).database))
-        except OSError as error:
-            if has_files or path != root:
-                yield Checked("directory", path, f"cannot be read ({error})")
+        yield from _in_directory(path, _unused_copies(path, database, is_recorded=path in (root, *recorded)))
+
+
+def unreadable_directory(path: Path, error: OSError) -> Checked:
+    """The problem of a directory whose check has ended with an error."""
+    return Checked(_DIRECTORY, path, f"cannot be read ({error})")
+
+
+def _in_directory(path: Path, checks: Iterator[Checked]) -> Iterator[Checked]:
+    """A failed disk ends only its own checks."""
+    try:
+        yield from checks
+    except OSError as error:
+        yield unreadable_directory(path, error)
+
+
+def _unused_copies(path: Path, database: Checked, *, is_recorded: bool) -> Iterator[Checked]:
+    if not is_recorded and exists(DataDir(path).database):
+        doubt = "; it may have changes that the database lacks" if database.problem else ""
+        yield Checked("outdated", path, detail=_position_of(DataDir(path).database) + doubt)
+    for folder in set_aside.folders_in(path):
+        yield Checked("set aside", folder, detail=_position_of(DataDir(folder).database))
 
 
 def check_database(database: Path, survey: Survey | None, *, is_running: bool) -> tuple[Checked, Lineage]:
@@ -92,6 +103,8 @@ def check_database(database: Path, survey: Survey | None, *, is_running: bool) -
 
 def _check_files(settings: NodeOptions, survey: Survey, lineage: Lineage) -> Iterator[Checked]:
     root = survey.primary
+    if not exists(root):
+        return
     state = state_files.read_state(root)
     witness = state_files.newest_control_witness(survey.evidence.values(), lineage.witness.run)
     detail = f"version {state.version}" if state else ""
@@ -104,6 +117,7 @@ def _check_files(settings: NodeOptions, survey: Survey, lineage: Lineage) -> Ite
             yield Checked(
                 "file", root / name, "is missing" if data is None else "is damaged or belongs to another server"
             )
+    _is_link_current(DataDir(root).database)  # an error belongs to this disk, and not to the standbys
 
 
 def _check_standby(settings: NodeOptions, survey: Survey, path: Path, *, compare: bool, has_files: bool) -> Checked:
@@ -115,13 +129,15 @@ def _check_standby(settings: NodeOptions, survey: Survey, path: Path, *, compare
         with closing(LogFiles(path / DATABASE_FOLDER)) as logs:
             logs.lock(wait=True)
             problem = verify_standby(path) if has_sums else ""
-            if not problem and _has_digests(database, path):
+            if not problem and has_files and exists(path / DATABASE_FOLDER / CURRENT) and _is_link_current(database):
                 problem = verify_logs(database, path)
             problem = problem or (compare_standby(database, path) if compare else _shortfall_at_rest(own, survey))
         if not problem and has_files and standbys.files_problem(settings, root, path):
             with commits_stopped(database):  # the files may have been changing
                 problem = standbys.files_problem(settings, root, path)
     except (Corrupt, OSError, sqlite3.Error) as error:
+        if isinstance(error, OSError) and Path(str(error.filename)).is_relative_to(database.parent):
+            return unreadable_directory(root, error)
         return Checked("standby", path, f"cannot be read ({error})")
     checks = [*(["page checksums verified"] * has_sums), *(["equal to the database"] * compare)]
     return Checked("standby", path, problem, "" if problem else ", ".join(checks) or "not verified")
@@ -135,12 +151,9 @@ def _shortfall_at_rest(standby: Path, survey: Survey) -> str:
         return shortfall(read_lineage(db), survey.witnesses)
 
 
-def _has_digests(database: Path, standby: Path) -> bool:
-    """The link has that of the current log, within the boot that wrote it."""
-    if exists(standby / DATABASE_FOLDER / CURRENT):
-        with warn_on_error("the current log of a standby was not verified", OSError):  # not the standby's fault
-            return exists(link_path(database)) and read_link(database).boot == boot_id()
-    return False
+def _is_link_current(database: Path) -> bool:
+    """The link has the digests of the current logs, within the boot that wrote it."""
+    return exists(link_path(database)) and read_link(database).boot == boot_id()
 
 
 def _position_of(database: Path) -> str:

@@ -31,6 +31,7 @@ from app.runtime.stalls import BlockCounters, Completions
 from app.runtime.tasks import Throttle
 from app.runtime.telemetry import tolerated
 from app.services.cluster.metadata_status import metadata_of_server, server_metadata_conditions
+from tests.support.failed_lookups import fail_lookups
 from tests.support.stopped_server import Machine, contents, flip, flip_text
 
 pytestmark = pytest.mark.system
@@ -333,18 +334,8 @@ def test_a_secret_that_cannot_be_looked_up_stays_in_the_standbys(machine, monkey
     shown = machine.directory.secrets / "root-credentials"
     shown.write_text("secret")
     upkeep(machine)
-
-    def fail_there(function):
-        def lookup(path, **options):
-            if path == shown:
-                raise OSError(errno.EIO, "Input/output error")
-            return function(path, **options)
-
-        return lookup
-
     monkeypatch.setattr(files.ServerFiles, "_changes", lambda *_: [])  # the disk fails after this step
-    for name in ("stat", "lstat"):
-        monkeypatch.setattr(os, name, fail_there(getattr(os, name)))
+    fail_lookups(monkeypatch, shown)
     with closing(standbys.server_files(machine.in_use, files.SECRETS)) as copies:
         copies.copy_changes()
     assert [(machine.place(name).secrets / shown.name).read_text() for name in "ab"] == ["secret"] * 2

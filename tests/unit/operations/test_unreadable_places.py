@@ -1,13 +1,18 @@
 """The check and the recovery of a server's database when files on one disk cannot be looked up."""
 
-import errno
-import os
+from argparse import Namespace
 from pathlib import Path
 
 import pytest
 
+from app.adapters.metadata.sqlite import open_copy
+from app.adapters.standby import inspection
+from app.adapters.standby.link import link_path
 from app.cli import database_commands
+from app.core.errors import Unavailable
 from app.operations.node import server_places
+from app.operations.node.data_dir import MARKER
+from tests.support.failed_lookups import fail_files, fail_lookups
 from tests.support.stopped_server import Machine
 
 pytestmark = pytest.mark.system
@@ -25,25 +30,13 @@ def machine(tmp_path, monkeypatch) -> Machine:
     return made
 
 
-def fail_lookups(monkeypatch, failed: Path) -> None:
-    stat = os.stat
-
-    def lookup(path, **options):
-        if str(path).startswith(str(failed)):
-            raise OSError(errno.EIO, "Input/output error", str(path))
-        return stat(path, **options)
-
-    monkeypatch.setattr(os, "stat", lookup)
-
-
 def status(machine: Machine, monkeypatch, capsys, failed: Path) -> tuple[int, str]:
-    survey = server_places.survey_places(machine.settings)
     fail_lookups(monkeypatch, failed)
     capsys.readouterr()
-    return database_commands._status(machine.settings, survey), capsys.readouterr().out
+    return database_commands.run(Namespace(verb="status"), machine.settings), capsys.readouterr().out
 
 
-@pytest.mark.parametrize("failed", ["data", "data/metadata", "c/server/metadata"])
+@pytest.mark.parametrize("failed", ["data", "data/metadata", "data/metadata/zapfs.db.link", "c/server/metadata"])
 def test_the_check_names_the_failed_disk_and_verifies_the_standbys(machine, monkeypatch, capsys, failed):
     (machine.place("a").database.parent / "current.log").touch()
     code, printed = status(machine, monkeypatch, capsys, machine.root / failed)
@@ -75,3 +68,49 @@ def test_a_database_is_accepted_although_another_copy_cannot_be_set_aside(machin
     printed = "".join(capsys.readouterr())
     assert f"the copy in {machine.place('a').root} could not be set aside" in printed
     assert "Garbage collection and lifecycle rules are paused" in printed
+
+
+def test_a_failed_lookup_of_the_marker_is_a_problem(machine, monkeypatch, capsys):
+    code, printed = status(machine, monkeypatch, capsys, machine.directory.root / MARKER)
+    assert code == 1
+    assert printed.startswith(f"directory      {machine.directory.root} cannot be read")
+
+
+def test_no_commit_bypasses_the_standbys_after_a_failed_lookup(machine, monkeypatch):
+    fail_lookups(monkeypatch, machine.directory.database)
+    with pytest.raises(Unavailable, match="Input/output error"):
+        open_copy(str(machine.directory.database))
+
+
+def test_an_inspection_reports_a_failed_lookup_of_the_link(machine, monkeypatch):
+    fail_lookups(monkeypatch, link_path(machine.directory.database))
+    assert inspection.inspect_database(machine.directory.database).problem.startswith("cannot be read")
+
+
+@pytest.mark.parametrize("step", [inspection.record_log, inspection.fold_log])
+def test_a_log_is_not_skipped_after_a_failed_lookup(machine, monkeypatch, step):
+    fail_lookups(monkeypatch, f"{machine.directory.database}-wal")
+    with pytest.raises(OSError, match="Input/output error"):
+        step(machine.directory.database)
+
+
+def test_no_standby_is_blamed_for_the_commit_lock(machine, capsys):
+    lock = Path(f"{machine.directory.database}.commit")
+    lock.unlink()
+    lock.mkdir()
+    assert database_commands.run(Namespace(verb="status"), machine.settings) == 1
+    problems = [line.split()[1] for line in capsys.readouterr().out.splitlines() if "cannot be read" in line]
+    assert set(problems) == {str(machine.directory.root)}
+
+
+def test_a_standby_is_accepted_in_its_place_while_the_disk_of_the_database_fails(machine, monkeypatch):
+    standby = machine.place("a")
+    with monkeypatch.context() as failure:
+        fail_files(failure, machine.root / "data")
+        assert machine.accept(standby.root) == 0
+        machine.start()
+        assert machine.directory == standby
+        machine.put("two")
+        machine.stop()
+    machine.start()
+    assert machine.names() == ["one", "two"]
