@@ -77,7 +77,8 @@ def test_stalled_downloads_hold_few_pipes_and_release_them(tmp_path):
         check_ranges(client)
         with ExitStack() as stalling:
             stalled = [stalling.enter_context(closing(get())) for _ in range(4 * PINNED_RANGES_MAX)]
-            assert 0 < max(further_pipes()) <= 2 * PINNED_RANGES_MAX
+            # Until all have stalled, more are open: gevent closes a pipe only in the next turn of its loop.
+            wait_until(lambda: 0 < max(further_pipes()) <= 2 * PINNED_RANGES_MAX, 10, describe=further_pipes)
             assert get().read() == BODY
             assert all(download.read() == BODY for download in stalled[::3])
         wait_until(lambda: not any(further_pipes()), 60, describe=machine.log_tail)
