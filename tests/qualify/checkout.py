@@ -5,6 +5,9 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
+SAVED_RESULTS = "tests/qualification.jsonl"
+"""A copy of build/qualify/results.jsonl. It is not a change, so saving it neither voids a pass nor hides a failure."""
+
 
 class Checkout(NamedTuple):
     """The files on disk, and the commit that is checked out.
@@ -37,7 +40,7 @@ def read_checkout(root: Path, commits: Iterable[str] = ()) -> Checkout:
     head = subprocess.check_output(["git", "rev-parse", "HEAD"], cwd=root, text=True).strip()
     untracked = names("ls-files", "--others", "--exclude-standard")
     changes = {
-        commit: sorted({*names("diff", "--name-only", "--no-renames", commit, "--"), *untracked})
+        commit: sorted({*names("diff", "--name-only", "--no-renames", commit, "--"), *untracked} - {SAVED_RESULTS})
         for commit in filter(exists, {head, *commits})
     }
     return Checkout(head, frozenset({*names("ls-files"), *untracked} - {*names("ls-files", "--deleted")}), changes)

@@ -9,7 +9,7 @@ from functools import cache
 import pytest
 
 from tests.qualify import areas, results, running
-from tests.qualify.checkout import Checkout
+from tests.qualify.checkout import SAVED_RESULTS, Checkout
 from tests.qualify.qualification import Qualification
 from tests.qualify.results import FAILED, MISSED, PASSED, Result
 from tests.qualify.suites import Suite, all_suites, default_suites
@@ -330,6 +330,21 @@ def test_every_kind_of_change_voids_a_result_before_and_after_its_commit(reposit
         Qualification(repository.root, [ZFS]).run()
     repository.commit()
     assert repository.preview() == f"run changed since {repository.first}: {named}"
+
+
+@pytest.mark.system
+def test_saved_results_count_in_another_clone_and_saving_them_hides_no_failure(repository, tmp_path_factory):
+    suites, local = [ZFS, Suite("failing", "false")], "build/qualify/results.jsonl"
+    assert Qualification(repository.root, suites).run() == 1
+    repository.write(SAVED_RESULTS, (repository.root / local).read_text())
+    repository.commit()
+    repository.git("clone", "--quiet", ".", clone := tmp_path_factory.mktemp("clone"))
+    assert "2 of 2 suites would run" in Qualification(clone, suites).preview()
+    (clone / local).parent.mkdir(parents=True)
+    (clone / local).write_text((clone / SAVED_RESULTS).read_text())
+    preview = Qualification(clone, suites).preview()
+    assert f"| zfs | keep | passed on {repository.first} |" in preview
+    assert f"| failing | keep | FAILED on {repository.first} |" in preview
 
 
 @pytest.mark.system
