@@ -33,6 +33,7 @@ from app.core.model import ChunkEntry
 from app.core.placement.cluster_map import DRAINING, IN, OUT, Layout, chunk_id_for, erasure_coded_profile, fragment_id
 from app.operations.clock import CLOCK_AND_IDS
 from app.ports.storage import BlobName
+from app.runtime import page_cache
 from app.runtime.tasks import ThreadPool
 from app.services.fsck import ConsistencyCheck
 from app.services.healing import bulk
@@ -54,6 +55,8 @@ CEILING_PERCENT_MIN = 75
 SEEKS_MAX = 0.2
 P99_RATIO_MAX = 2.0
 SPARE_DISKS = 4
+MEMORY = "/dev/shm"
+"""For the files, up to 4 GB. The time of a real disk would be added to that of the simulated ones."""
 
 
 class Shape(NamedTuple):
@@ -91,6 +94,8 @@ class Server:
         self._roots = {number: root / f"disk-{number}" for number in range(1, shape.disks + SPARE_DISKS + 1)}
         self._disks = HardDisks(list(self._roots.values()))
         stack.enter_context(self._disks.installed())
+        # Each deletion writes a dead header. A hole costs nothing in the model, and depends on the real page cache.
+        stack.enter_context(patch.object(page_cache, "safe_hole", lambda fd, start, end: (start, start)))
         self.offload = stack.enter_context(closing(ThreadPool(4)))
         migrate_sqlite(root / "zapfs.db")
         self.store = stack.enter_context(closing(SqliteStore(root / "zapfs.db")))
@@ -191,8 +196,12 @@ class Server:
     def drain(self, number: int, fragments: int) -> None:
         left = max(0, self.devices[number].stats().blobs - fragments)
         while self.devices[number].stats().blobs > left:
-            with patch.object(limits, "HEAL_EPOCH_SETTLE_SECONDS", 0):
-                assert self.healing.rebalance_turn()
+            self.rebalance_turn()
+
+    def rebalance_turn(self) -> None:
+        """Without the fixed waits, which would dominate a short run. A busy disk defers deletions to the next walk."""
+        with patch.multiple(limits, HEAL_EPOCH_SETTLE_SECONDS=0, HEAL_RETRY_SECONDS=0):
+            assert self.healing.rebalance_turn(), "the last walk moved nothing"
 
     def measure(self, work: Callable[[], None], fragments: int = 0, *, clients: bool = False) -> Result:
         """Run work with cold caches. `fragments`: that it handles on one disk; by default those of the fullest."""
@@ -288,7 +297,7 @@ def main() -> int:
     rates += f", ceiling >= {CEILING_PERCENT_MIN} %"
     print(f"{shape}\ngoals: {rates}, seeks <= {SEEKS_MAX}, p99 <= {P99_RATIO_MAX} times")
     print(f"{'':18}  rate %  floor %  ceiling %  seeks/fragment  disks read  p99 ratio   CPU s  missed")
-    with tempfile.TemporaryDirectory() as root, ExitStack() as stack:
+    with tempfile.TemporaryDirectory(dir=MEMORY) as root, ExitStack() as stack:
         for name, result in _all_phases(Server(Path(root), shape, stack, waits=True)):
             missed = missed_counts(name, result, shape) + ["p99"] * (result.p99 > P99_RATIO_MAX)
             missed += missed_rates(result) if name in ("scrub", "rebuild", "read back") else []

@@ -18,12 +18,11 @@ from pathlib import Path
 from statistics import median
 from unittest.mock import patch
 
-from app.core import limits
 from app.core.placement.cluster_map import DRAINING, Layout, fragment_index
 from app.core.placement.group_assignment import next_epoch
 from app.services.healing import moves
 from tests.scale import goals
-from tests.scale.healing import Result, Server, Shape
+from tests.scale.healing import MEMORY, Result, Server, Shape
 
 RATIO_MIN = {"to an empty disk": 0.8, "two changes": 0.7, "exchange": 0.5}
 """Fragments that must move together are handled apart from their neighbors; in an exchange, that is all of them."""
@@ -77,16 +76,15 @@ def count_misplaced(server: Server) -> int:
 
 def measure(shape: Shape, begin: Callable[[Server], None], *, waits: bool, is_checked: bool) -> Result:
     """Uses a new store, because an earlier move sorts the fragments in a way that favors the next one."""
-    with tempfile.TemporaryDirectory() as root, ExitStack() as stack:
+    with tempfile.TemporaryDirectory(dir=MEMORY) as root, ExitStack() as stack:
         server = Server(Path(root), shape, stack, waits=waits)
         begin(server)
         fragments = count_misplaced(server)
 
         def move() -> None:
             while server.healing.work()[1].done < fragments:
-                assert server.healing.rebalance_turn()
+                server.rebalance_turn()
 
-        stack.enter_context(patch.object(limits, "HEAL_EPOCH_SETTLE_SECONDS", 0))
         if not is_checked:
             stack.enter_context(patch.object(moves.SafeMoves, "delete", delete_unchecked))
             stack.enter_context(patch.object(moves, "_moving_indexes", lambda *_: defaultdict(set)))
