@@ -152,7 +152,8 @@ def test_handoffs_of_late_writes_stay_within_their_budget(monkeypatch):
     monkeypatch.setattr(limits, "PUT_HANDOFF_S", 0.01)
     monkeypatch.setattr(fragments, "HEDGED_BYTES_SAVED_MAX", 2 * limits.HEDGED_BYTES_MIN)
     with placed(PROFILES["coded"], DEVICES, now_s=Clock()) as cluster, stalled(cluster, [1], writer(cluster)):
-        until(lambda: requests(cluster, "put") > len(CHUNKS) * 9)
+        until(lambda: requests(cluster, "put") >= len(CHUNKS) * 9 + 2)
+        gevent.sleep(0.2)  # each write has its own timer, and the others must expire too
         assert requests(cluster, "put") == len(CHUNKS) * 9 + 2
 
 
