@@ -151,9 +151,12 @@ def test_late_write_gets_its_handoff_when_that_of_another_fails(monkeypatch):
 def test_handoffs_of_late_writes_stay_within_their_budget(monkeypatch):
     monkeypatch.setattr(limits, "PUT_HANDOFF_S", 0.01)
     monkeypatch.setattr(fragments, "HEDGED_BYTES_SAVED_MAX", 2 * limits.HEDGED_BYTES_MIN)
+    asked, try_spend = [], fragments.HedgeBudget.try_spend
+    monkeypatch.setattr(fragments.HedgeBudget, "try_spend", lambda *each: asked.append(each) or try_spend(*each))
     with placed(PROFILES["coded"], DEVICES, now_s=Clock()) as cluster, stalled(cluster, [1], writer(cluster)):
-        until(lambda: requests(cluster, "put") >= len(CHUNKS) * 9 + 2)
-        gevent.sleep(0.2)  # each write has its own timer, and the others must expire too
+        late = sum(1 in cluster.homes(number) for number in CHUNKS)  # each has its own timer
+        until(lambda: len(asked) >= late)
+        gevent.idle()
         assert requests(cluster, "put") == len(CHUNKS) * 9 + 2
 
 
