@@ -218,6 +218,11 @@ class RedundancyReport:
                 state.signature = group_signature(view, key)
                 state.due_ms = at_ms + limits.HEAL_SWEEP_SECONDS * 1000
 
+    def last_sweep(self, key: GroupKey) -> LastSweep | None:
+        """See SweepOfGroup."""
+        state = self.groups.get(key)
+        return None if state is None else state.last_sweep
+
     def schedule_retry(self, key: GroupKey | None, at_ms: int) -> None:
         """Sweep a group again after HEAL_RETRY_SECONDS, because a blob could not be repaired. No effect for groups that
         this node does not lead."""

@@ -98,11 +98,12 @@ class HealingScheduler:
         if discarded := self._cluster.repair_queue.take_discarded():
             self._forget(discarded)
         view, reported = self._cluster.view(), self._cluster.repair_queue.take(limits.REPAIR_QUEUE_TAKEN_MAX)
+        now_ms = self._clocks.sources.now_ms()
         if self._is_paused(REPAIR):
-            now_ms = self._clocks.sources.now_ms()
             run_concurrently(partial(self._sweeper.postpone_blob, view, blob_id, now_ms) for blob_id in reported)
             self._repairer.save_damage()  # the scrub may have found some
             return 0
+        self._incomplete.queue_rechecks(view, now_ms, self._clocks.monotonic_ms(), self._sweeps.ledger.last_sweep)
         again = self._incomplete.take_due(view.up, limits.REPAIR_QUEUE_TAKEN_MAX)
         blobs = list(dict.fromkeys([*reported, *again, *self._damaged()]))
         run_concurrently(partial(self._check, blob_id) for blob_id in blobs)
@@ -132,9 +133,13 @@ class HealingScheduler:
         return list(islice(self._repairer.damaged, limits.HEAL_AT_ONCE))
 
     def _check(self, blob_id: BlobId) -> None:
-        view = self._cluster.view()
-        if not self._sweeper.check_blob(view, blob_id, self._clocks.sources.now_ms()):
-            self._sweeps.ledger.schedule_retry(view.group_key_of(blob_id), self._clocks.monotonic_ms())
+        view, now_ms = self._cluster.view(), self._clocks.sources.now_ms()
+        is_finished = self._sweeper.check_blob(view, blob_id, now_ms)
+        self._incomplete.note_check(view, blob_id)
+        if not is_finished:
+            at_ms = self._clocks.monotonic_ms()
+            self._sweeps.ledger.schedule_retry(view.group_key_of(blob_id), at_ms)
+            self._incomplete.schedule_recheck(blob_id, now_ms, at_ms)
 
     def compare_turn(self) -> int:
         """Continue to compare groups; returns the pages handled. Cheap when nothing changed."""
@@ -171,8 +176,7 @@ class HealingScheduler:
         Scrubber.verified_ms."""
         view = self._cluster.view()
         self._sweeps.update_led_groups(view, self._clocks.monotonic_ms())
-        sweeps = {key: state.last_sweep for key, state in self._sweeps.ledger.groups.items()}
-        young = self._incomplete.uncounted(view, self._clocks.sources.now_ms(), sweeps)
+        young = self._incomplete.uncounted(view, self._clocks.sources.now_ms(), self._sweeps.ledger.last_sweep)
         return self._sweeps.ledger.reports(view, self._repairer.damaged, young, self._scrubber.verified_ms())
 
     def reopened(self) -> Mapping[int, int]:

@@ -160,7 +160,7 @@ class GroupSweeper:
         if not batch.silent:
             if not is_home_away:  # otherwise the blob may still exist there
                 self._repairer.forget_damage(fragment_id(blob_id, 0))
-            self._incomplete.forget(blob_id)
+            self._incomplete.note_not_found(view, blob_id)
         return not batch.silent
 
     def postpone_blob(self, view: ClusterView, blob_id: BlobId, now_ms: int) -> None:
