@@ -54,7 +54,8 @@ class Suite(NamedTuple):
     @property
     def runs_alone(self) -> bool:
         """Whether its result depends on times that it measures, or it keeps two cores busy by itself."""
-        return self.measures or self.family in ("gate", "kubernetes", "test-system", "workflow")
+        is_busy = self.family in ("gate", "kubernetes", "test-system", "workflow")
+        return self.measures or is_busy or self.name.startswith("rollout/node")
 
     @property
     def has_containers(self) -> bool:

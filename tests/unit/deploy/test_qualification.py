@@ -239,6 +239,13 @@ def test_suites_run_in_pairs_except_measurements_and_those_with_containers(tmp_p
     assert list(run(tmp_path, [*apart, Suite("goal", command, has_goals=True)]).values()) == [PASSED] * 5
 
 
+def test_no_suite_runs_beside_the_rollout_of_a_node_cluster():
+    suites = {suite.name: suite for suite in DEFAULT}
+    for name in ("rollout/node_playbook", "rollout/nodes-systemd"):
+        assert not any(map(suites[name].can_run_beside, DEFAULT))
+    assert suites["rollout/package"].can_run_beside(suites["chaos/cluster-1"])
+
+
 def test_benchmarks_and_memory_bounds_run_first_and_then_the_gate():
     families = [suite.family for suite in running.in_order(DEFAULT)]
     assert set(families[: families.index("gate")]) == {"bench", "memory", "overload", "scale", "second-site", "soak"}
