@@ -25,9 +25,9 @@ from app.services.healing.redundancy import (
     is_write_in_progress,
 )
 
-_COUNTED_MS = limits.HEAL_RETRY_SECONDS * 1000
+_RETRY_MS = limits.HEAL_RETRY_SECONDS * 1000
 _YOUNG_MS = limits.HEAL_WRITE_IN_PROGRESS_SECONDS * 1000
-_RECHECK_MS = _YOUNG_MS + 2 * _COUNTED_MS  # usually a sweep has counted the blob by then
+_RECHECK_MS = _YOUNG_MS + 2 * _RETRY_MS  # usually a sweep has counted the blob by then
 
 
 class LastSweep(NamedTuple):
@@ -64,6 +64,7 @@ class IncompleteBlobs:
 
     def note_not_found(self, view: ClusterView, blob_id: BlobId) -> None:
         """No device that is up has the blob. It is gone, unless a device that had a fragment is down."""
+        self._postponed.discard(blob_id)
         kept = self._kept.get(blob_id)
         if kept and all(number in view.up or view.is_out(number) for _, number in kept.places):
             self.forget(blob_id)
@@ -73,20 +74,22 @@ class IncompleteBlobs:
         if is_postponed:
             self._postponed.add(blob.blob_id)
             self._up = frozenset()  # so it is due at the next `take_due`
+        else:
+            self._postponed.discard(blob.blob_id)
         places = tuple((index, number) for index, each in blob.where.items() for number in each)
         self._kept[blob.blob_id] = _Kept(places, now_ms)
         while len(self._kept) > limits.HEAL_DAMAGED_KEPT_MAX:
             self.forget(next(iter(self._kept)))
 
-    def note_check(self, view: ClusterView, blob_id: BlobId) -> None:
+    def note_check(self, view: ClusterView) -> None:
         """A repair was tried, whatever its result."""
-        self._postponed.discard(blob_id)
         self._up &= view.up  # a device may be up again before the next `take_due`
 
     def schedule_recheck(self, blob_id: BlobId, now_ms: int, at_ms: int) -> None:
         """The check has left work to the sweeps. If they end while the blob is too young for them, it would stay
-        counted until the next regular one, even if it is deleted. `at_ms`: by the monotonic clock."""
-        if blob_id in self._kept and is_write_in_progress(blob_id, now_ms - _COUNTED_MS):
+        counted until the next regular one, even if it is deleted. A blob is still postponed if no device that has it
+        responded. `at_ms`: by the monotonic clock."""
+        if blob_id in self._kept and self._is_left_out(blob_id, now_ms):
             self._rechecks.append((at_ms + _RECHECK_MS, blob_id))
 
     def queue_rechecks(self, view: ClusterView, now_ms: int, at_ms: int, sweeps: SweepOfGroup) -> None:
@@ -103,8 +106,12 @@ class IncompleteBlobs:
         self._up = up
         return [self._due.popleft() for _ in range(min(limit, len(self._due)))]
 
+    def _is_left_out(self, blob_id: BlobId, now_ms: int) -> bool:
+        """Whether no sweep can have counted it."""
+        return blob_id in self._postponed or is_write_in_progress(blob_id, now_ms - _RETRY_MS)
+
     def _is_uncounted(self, view: ClusterView, now_ms: int, sweeps: SweepOfGroup, blob_id: BlobId) -> bool:
-        if blob_id in self._postponed or is_write_in_progress(blob_id, now_ms - _COUNTED_MS):
+        if self._is_left_out(blob_id, now_ms):
             return True
         key = view.group_key_of(blob_id)
         if key is None or (sweep := sweeps(key)) is None:

@@ -135,7 +135,7 @@ class HealingScheduler:
     def _check(self, blob_id: BlobId) -> None:
         view, now_ms = self._cluster.view(), self._clocks.sources.now_ms()
         is_finished = self._sweeper.check_blob(view, blob_id, now_ms)
-        self._incomplete.note_check(view, blob_id)
+        self._incomplete.note_check(view)
         if not is_finished:
             at_ms = self._clocks.monotonic_ms()
             self._sweeps.ledger.schedule_retry(view.group_key_of(blob_id), at_ms)

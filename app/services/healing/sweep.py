@@ -179,7 +179,8 @@ class GroupSweeper:
         if batch.blobs:
             return batch
         # It was deleted, or all of its fragments are on other devices.
-        return find_blob(self._data.device, walk.view.handoff_candidates(blob_id, walk.devices_to_ask()), blob_id)
+        others = find_blob(self._data.device, walk.view.handoff_candidates(blob_id, walk.devices_to_ask()), blob_id)
+        return BlobBatch(others.blobs, batch.silent | others.silent)
 
     def _judge_batch(self, walk: GroupWalk, batch: BlobBatch, found: WalkResult) -> None:
         """Count the blobs of a page, and repair incomplete ones, several at once, when the walk repairs."""

@@ -8,7 +8,7 @@ import pytest
 from app.core import limits
 from app.core.cluster.commands import PutHealSettings
 from app.core.placement.cluster_map import DRAINING, REPAIR, HealSettings
-from app.services.healing.redundancy import CRITICAL, LOST, REDUCED
+from app.services.healing.redundancy import CRITICAL, LOST, REDUCED, find_blob
 from app.services.healing.repair import FragmentRepairer
 from app.services.healing.sweep import GroupSweeper
 from tests.support.storage.healing import calm_world, heal, homes, lose
@@ -36,6 +36,16 @@ class Case:
         self.world.watch = lambda *_: next(calls) == call and self.world.delete()
         self.leader.healing.repair_queue_turn()
         self.world.watch = lambda *_: None
+
+    def check_while_silent(self, devices):
+        self.world.dead |= set(devices)
+        self.leader.healing.repair_queue_turn()
+        self.world.dead.clear()
+
+    def fragments(self):
+        devices = self.leader.healing._sweeper._data.device
+        (found,) = find_blob(devices, sorted(self.world.devices), self.blob.name.blob_id).blobs
+        return found.distinct_fragments
 
     def set_up(self, hosts, is_up):
         for host in hosts:
@@ -148,3 +158,47 @@ def test_blob_that_cannot_be_repaired_stays_counted_and_is_left_to_the_sweeps():
     ):
         assert case.weak_blobs_after(2 * SOON_S) == 1
     assert check.call_count == 1
+
+
+def test_blob_is_repaired_although_its_holders_were_silent_during_its_check():
+    case = Case(missing=2)
+    case.check_while_silent(number for _, number in homes(case.world, case.blob)[:4])
+    assert case.weak_blobs_after(2 * SOON_S) == 0
+    assert case.fragments() == 6
+
+
+def test_blob_stays_counted_if_it_is_checked_again_while_its_holders_are_silent():
+    case = Case(missing=2)
+    with patch.object(FragmentRepairer, "restore_missing", return_value=[]):
+        case.leader.healing.repair_queue_turn()
+    case.leader.suspects.blobs.append(case.blob.name.blob_id)
+    case.check_while_silent(number for _, number in homes(case.world, case.blob)[:4])
+    assert case.weak_blobs_after(0) == 1
+
+
+def test_report_from_a_pause_lasts_until_a_check_has_seen_the_blob():
+    case = Case(missing=0)
+    case.weak_blobs_after(SOON_S)
+    case.pause(True)
+    case.leader.suspects.blobs.append(case.blob.name.blob_id)
+    assert case.weak_blobs_after(SOON_S) == 1
+    case.pause(False)
+    case.check_while_silent(case.world.devices)
+    with patch.object(GroupSweeper, "check_blob", autospec=True, side_effect=GroupSweeper.check_blob) as check:
+        assert case.weak_blobs_after(5) == 1
+        assert case.weak_blobs_after(SOON_S) == 0
+    assert check.call_count == 1
+
+
+@pytest.mark.parametrize("is_deleted", [False, True])
+def test_report_from_a_pause_is_left_to_the_sweeps_if_a_holder_is_down(is_deleted):
+    case = Case(missing=0)
+    case.weak_blobs_after(SOON_S)
+    case.pause(True)
+    case.leader.suspects.blobs.append(case.blob.name.blob_id)
+    assert case.weak_blobs_after(SOON_S) == 1
+    if is_deleted:
+        case.world.delete()
+    case.set_up(case.other_homes[-1:], False)
+    case.pause(False)
+    assert case.weak_blobs_after(2 * SOON_S) == (not is_deleted)
