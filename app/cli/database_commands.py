@@ -9,7 +9,7 @@ import os
 import shutil
 import sqlite3
 from collections.abc import Callable, Iterable
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, suppress
 from dataclasses import replace
 from itertools import chain
 from pathlib import Path
@@ -56,15 +56,19 @@ def run(given: argparse.Namespace, settings: Settings) -> int:
 
 
 def _status(settings: Settings, survey: Survey) -> int:
-    try:
-        has_marker = exists(survey.primary / MARKER)
-    except OSError as error:  # without the lock, the rest may be wrong if the server runs
-        checks = check_server(settings, survey, is_running=False)
-        return int(print_checks(chain([unreadable_directory(survey.primary, error)], checks)))
-    if not has_marker:
-        return int(print_checks(check_server(settings, survey, is_running=False)))
-    with data_dir.inspect_data_dir(survey.primary) as alone:
-        return int(print_checks(check_server(settings, survey, is_running=not alone)))
+    root, is_running, problems = survey.primary, False, []
+    with ExitStack() as lock:
+        try:
+            is_running = exists(root / MARKER) and not lock.enter_context(data_dir.inspect_data_dir(root))
+        except OSError as error:  # without the lock, the rest may be wrong if the server runs
+            problems.append(unreadable_directory(root, error))
+        except CannotStart as refusal:
+            cause = refusal.__cause__
+            if not isinstance(cause, OSError) or cause.errno not in (errno.EIO, errno.EROFS):
+                raise
+            is_running = cause.errno == errno.EROFS and not data_dir.is_stopped(root)
+            problems.append(Checked("directory", root, f"cannot be locked ({cause})"))
+        return int(print_checks(chain(problems, check_server(settings, survey, is_running=is_running))))
 
 
 def print_checks(checks: Iterable[Checked], passed: Callable[[str], object] = print_line) -> bool:
@@ -114,15 +118,17 @@ def _accept(given: argparse.Namespace, settings: Settings, survey: Survey) -> in
 def _directory_to_use(survey: Survey, source: Path | None) -> Path:
     """Where the accepted database will be. It stays on its disk while that of the data directory is unavailable."""
     home = survey.configured[0]
-    if source is None:
-        is_stranger = exists(DataDir(home).database) and not survey.place_at(home)
-        return survey.primary if survey.primary in survey.copies and not is_stranger else home
     try:
-        if not server_places.is_unmounted(survey, home):
-            return home
+        is_stranger = exists(DataDir(home).database) and not survey.place_at(home)
+        is_available = not server_places.is_unmounted(survey, home)
     except OSError as error:
         if error.errno != errno.EIO:
             raise
+        is_stranger = is_available = False
+    if source is None:
+        return survey.primary if survey.primary in survey.copies and not is_stranger else home
+    if is_available:
+        return home
     return next((path for path in survey.present.values() if source.is_relative_to(path)), home)
 
 

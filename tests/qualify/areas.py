@@ -21,7 +21,10 @@ STORAGE = (
     *("app/core/placement/", "app/services/placement/", "app/core/space/", "app/services/space/"),
     *("app/services/healing/", "app/services/census/", "app/services/fsck.py"),
 )
-METADATA = ("app/adapters/metadata/", "app/adapters/standby/", "app/operations/database/", "migrations/")
+METADATA = (
+    *("app/adapters/metadata/", "app/adapters/standby/", "app/operations/database/", "migrations/"),
+    "app/cli/database_commands.py",
+)
 BACKGROUND = ("app/services/background/", "app/services/deferred/", "app/services/snapshots/", "roles/jobs/")
 TRANSFERS = (
     "app/services/bucket_migration/",

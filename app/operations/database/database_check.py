@@ -6,17 +6,18 @@ This process must have no other SQLite connection to the database.
 
 import sqlite3
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from app.adapters.standby import set_aside
+from app.adapters.standby import records, set_aside
 from app.adapters.standby.copy_check import compare_standby, verify_database, verify_logs, verify_standby
 from app.adapters.standby.inspection import has_valid_sums, integrity_problem, is_damage, read_only
 from app.adapters.standby.lineage_notes import read_lineage, schema_version
 from app.adapters.standby.link import boot_id, commits_stopped, link_path, read_link
 from app.adapters.standby.log_files import CURRENT, DATABASE_FOLDER, LogFiles
 from app.adapters.standby.page_sums import SUFFIX
+from app.adapters.standby.witness import read_evidence
 from app.core.errors import Corrupt
 from app.core.lineage import Lineage, shortfall
 from app.operations.database import standbys, state_files
@@ -49,12 +50,18 @@ def check_server(settings: NodeOptions, survey: Survey, *, is_running: bool) -> 
     files = list(_in_directory(root, _check_files(settings, survey, lineage)))
     yield from files
     has_files = bool(files) and files[-1].kind != _DIRECTORY
+    compare = not database.problem
     recorded = [survey.record.path_of(place) for place in survey.record.standbys] if survey.record else []
     for path in recorded:
         if path not in survey.copies:
             yield Checked("standby", path, "is missing")
-        else:
-            yield _check_standby(settings, survey, path, compare=not database.problem, has_files=has_files)
+            continue
+        checked = _check_standby(settings, survey, path, compare=compare, has_files=has_files)
+        if checked.kind == _DIRECTORY:
+            yield checked
+            compare = has_files = False
+            checked = _check_standby(settings, survey, path, compare=False, has_files=False)
+        yield checked
     for path in dict.fromkeys((root, *survey.present.values())):
         yield from _in_directory(path, _unused_copies(path, database, is_recorded=path in (root, *recorded)))
 
@@ -110,7 +117,11 @@ def _check_files(settings: NodeOptions, survey: Survey, lineage: Lineage) -> Ite
     detail = f"version {state.version}" if state else ""
     yield Checked("control state", DataDir(root).cluster, state_files.state_shortfall(state, witness), detail)
     for name in state_files.CHECKED if state else ():
-        data = state_files.read_file(root, name)
+        try:
+            data = (root / name).read_bytes() if exists(root / name) else None
+        except OSError as error:
+            yield Checked("file", root / name, f"cannot be read ({error})")
+            continue
         if (data is not None or name == state_files.MASTER_KEY) and not state_files.is_valid(
             settings, lambda: state, name, data
         ):
@@ -118,6 +129,11 @@ def _check_files(settings: NodeOptions, survey: Survey, lineage: Lineage) -> Ite
                 "file", root / name, "is missing" if data is None else "is damaged or belongs to another server"
             )
     _is_link_current(DataDir(root).database)  # an error belongs to this disk, and not to the standbys
+    if root not in survey.evidence:
+        read_evidence(root)  # the survey has left the disk out without keeping the error
+        with suppress(Corrupt):  # the directory is reported below in any case
+            records.read_record(root)
+        yield Checked(_DIRECTORY, root, "did not respond at first; its disk may be failing")
 
 
 def _check_standby(settings: NodeOptions, survey: Survey, path: Path, *, compare: bool, has_files: bool) -> Checked:
@@ -132,7 +148,9 @@ def _check_standby(settings: NodeOptions, survey: Survey, path: Path, *, compare
             if not problem and has_files and exists(path / DATABASE_FOLDER / CURRENT) and _is_link_current(database):
                 problem = verify_logs(database, path)
             problem = problem or (compare_standby(database, path) if compare else _shortfall_at_rest(own, survey))
-        if not problem and has_files and standbys.files_problem(settings, root, path):
+        if not has_files:
+            problem = problem or standbys.files_shortfall(settings, path, None)
+        elif not problem and standbys.files_problem(settings, root, path):
             with commits_stopped(database):  # the files may have been changing
                 problem = standbys.files_problem(settings, root, path)
     except (Corrupt, OSError, sqlite3.Error) as error:

@@ -3,6 +3,7 @@
 Manual: docs/internals/standbys.md.
 """
 
+import errno
 import fcntl
 import os
 from collections.abc import Collection, Mapping
@@ -30,6 +31,7 @@ from app.runtime import disk_space
 from app.runtime.minio_drives import why_in_bucket
 from app.runtime.presence import exists, matching
 from app.runtime.side_thread import call_within, map_concurrently, require_writable
+from app.runtime.telemetry.tolerated import warn
 
 RECOVERY_PAGE: Final = "docs/reference/recovery.md"
 
@@ -200,11 +202,16 @@ def _separate_histories(survey: Survey) -> InvalidSetting | None:
 
 
 def _is_locked(path: Path) -> bool:
-    with path.open("rb") as file:
-        try:
+    """A disk that fails is treated like one that does not respond: it must not prevent a start on the others."""
+    try:
+        with path.open("rb") as file:
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            return True
+    except BlockingIOError:
+        return True
+    except OSError as error:
+        if error.errno != errno.EIO:
+            raise
+        warn("state file not readable", error, path=str(path))
     return False
 
 

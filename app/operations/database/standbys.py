@@ -32,7 +32,7 @@ from app.core.cluster import ClusterState
 from app.core.errors import Corrupt, Full, StoreError, Unavailable
 from app.core.health.database_space import sqlite_floor
 from app.core.limits import COPY_SECONDS_MAX, MIB, PLACE_SECONDS_MAX, STANDBYS_MAX
-from app.core.lineage import Lineage
+from app.core.lineage import Lineage, Witness
 from app.core.placement.cluster_map import DRAINING, OUT
 from app.operations.clock import now_ms
 from app.operations.database import state_files
@@ -252,7 +252,11 @@ def _complete(settings: NodeOptions, target: StandbyTarget) -> None:
 def files_problem(settings: NodeOptions, root: Path, standby: Path) -> str:
     """Why a server could not start with the small files of a standby; "" if it could. `root`: has the database.
     Exact under the commit lock. Raises OSError, StoreError."""
-    witness = read_evidence(root).control
+    return files_shortfall(settings, standby, read_evidence(root).control)
+
+
+def files_shortfall(settings: NodeOptions, standby: Path, witness: Witness | None) -> str:
+    """As `files_problem`, with a given witness of the control state."""
     state = state_files.read_state(standby)
     if problem := state_files.state_shortfall(state, witness):
         return f"has a control state that {problem}"

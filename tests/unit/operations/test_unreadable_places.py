@@ -1,5 +1,6 @@
 """The check and the recovery of a server's database when files on one disk cannot be looked up."""
 
+import shutil
 from argparse import Namespace
 from pathlib import Path
 
@@ -11,7 +12,7 @@ from app.adapters.standby.link import link_path
 from app.cli import database_commands
 from app.core.errors import Unavailable
 from app.operations.node import server_places
-from app.operations.node.data_dir import MARKER
+from app.operations.node.data_dir import MARKER, CannotStart
 from tests.support.failed_lookups import fail_files, fail_lookups
 from tests.support.stopped_server import Machine
 
@@ -36,6 +37,10 @@ def status(machine: Machine, monkeypatch, capsys, failed: Path) -> tuple[int, st
     return database_commands.run(Namespace(verb="status"), machine.settings), capsys.readouterr().out
 
 
+def standbys_are_verified(machine: Machine, printed: str) -> bool:
+    return all(f"{machine.place(name).root}: page checksums verified" in printed for name in "ab")
+
+
 @pytest.mark.parametrize("failed", ["data", "data/metadata", "data/metadata/zapfs.db.link", "c/server/metadata"])
 def test_the_check_names_the_failed_disk_and_verifies_the_standbys(machine, monkeypatch, capsys, failed):
     (machine.place("a").database.parent / "current.log").touch()
@@ -43,7 +48,7 @@ def test_the_check_names_the_failed_disk_and_verifies_the_standbys(machine, monk
     problems = [line.split()[1] for line in printed.splitlines() if "cannot be read" in line]
     assert code == 1
     assert {Path(path).relative_to(machine.root).parts[0] for path in problems} == {failed.partition("/")[0]}
-    assert all(f"{machine.place(name).root}: page checksums verified" in printed for name in "ab")
+    assert standbys_are_verified(machine, printed)
 
 
 def test_a_database_with_an_unreadable_log_is_not_reported_as_outdated(machine, monkeypatch, capsys):
@@ -99,14 +104,18 @@ def test_no_standby_is_blamed_for_the_commit_lock(machine, capsys):
     lock.unlink()
     lock.mkdir()
     assert database_commands.run(Namespace(verb="status"), machine.settings) == 1
-    problems = [line.split()[1] for line in capsys.readouterr().out.splitlines() if "cannot be read" in line]
-    assert set(problems) == {str(machine.directory.root)}
+    printed = capsys.readouterr().out
+    assert [line.split()[1] for line in printed.splitlines() if "cannot be read" in line] == [
+        str(machine.directory.root)
+    ]
+    assert standbys_are_verified(machine, printed)
 
 
-def test_a_standby_is_accepted_in_its_place_while_the_disk_of_the_database_fails(machine, monkeypatch):
+@pytest.mark.parametrize("failed", ["data", "data/metadata"])
+def test_a_standby_is_accepted_in_its_place_while_the_disk_of_the_database_fails(machine, monkeypatch, failed):
     standby = machine.place("a")
     with monkeypatch.context() as failure:
-        fail_files(failure, machine.root / "data")
+        fail_files(failure, machine.root / failed)
         assert machine.accept(standby.root) == 0
         machine.start()
         assert machine.directory == standby
@@ -114,3 +123,55 @@ def test_a_standby_is_accepted_in_its_place_while_the_disk_of_the_database_fails
         machine.stop()
     machine.start()
     assert machine.names() == ["one", "two"]
+
+
+@pytest.mark.parametrize("name", ["server.json", "position", "devices.json", "secrets/master.key", "lock"])
+def test_the_check_reports_the_error_of_each_small_file(machine, monkeypatch, capsys, name):
+    failed = machine.directory.root / name
+    fail_files(monkeypatch, failed)
+    code, printed = status(machine, monkeypatch, capsys, failed)
+    assert code == 1
+    assert f"Input/output error: '{failed}'" in printed
+    assert standbys_are_verified(machine, printed)
+
+
+def test_a_data_directory_that_responds_too_late_is_a_problem(machine, monkeypatch, capsys):
+    read_place = server_places._read_place
+
+    def read_late(path):
+        if path == machine.directory.root:
+            raise TimeoutError
+        return read_place(path)
+
+    monkeypatch.setattr(server_places, "_read_place", read_late)
+    assert database_commands.run(Namespace(verb="status"), machine.settings) == 1
+    assert f"{machine.directory.root} did not respond" in capsys.readouterr().out
+
+
+def test_the_files_of_the_standbys_are_checked_while_the_disk_of_the_database_fails(machine, monkeypatch, capsys):
+    shutil.rmtree(machine.place("a").cluster)
+    (machine.place("b").root / "secrets/master.key").unlink()
+    fail_files(monkeypatch, machine.root / "data")
+    _, printed = status(machine, monkeypatch, capsys, machine.root / "data")
+    assert f"{machine.place('a').root} has a control state that is missing or damaged" in printed
+    assert f"{machine.place('b').root} lacks the master key" in printed
+
+
+def test_the_command_that_a_refused_start_names_works_while_the_first_disk_fails(machine, monkeypatch):
+    fail_files(monkeypatch, machine.root / "data")
+    machine.start()
+    machine.put("two")
+    machine.work()
+    machine.stop()
+    machine.lose("b", "c", "d")
+    with pytest.raises(CannotStart, match="run `zapfs database accept`"):
+        machine.start()
+    assert machine.accept() == 0
+    machine.start()
+    assert machine.names() == ["one", "two"]
+
+
+def test_an_unreadable_lock_of_one_disk_does_not_prevent_a_start(machine, monkeypatch):
+    fail_files(monkeypatch, machine.root / "c/lock")
+    machine.start()
+    assert machine.names() == ["one"]
