@@ -118,9 +118,10 @@ def _accept(given: argparse.Namespace, settings: Settings, survey: Survey) -> in
 def _directory_to_use(survey: Survey, source: Path | None) -> Path:
     """Where the accepted database will be. It stays on its disk while that of the data directory is unavailable."""
     home = survey.configured[0]
+    responds = home in survey.evidence  # a file system that has shut down still answers lookups from its cache
     try:
-        is_stranger = exists(DataDir(home).database) and not survey.place_at(home)
-        is_available = not server_places.is_unmounted(survey, home)
+        is_stranger = responds and exists(DataDir(home).database) and not survey.place_at(home)
+        is_available = responds and not server_places.is_unmounted(survey, home)
     except OSError as error:
         if error.errno != errno.EIO:
             raise

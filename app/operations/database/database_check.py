@@ -4,6 +4,7 @@
 This process must have no other SQLite connection to the database.
 """
 
+import errno
 import sqlite3
 from collections.abc import Iterator
 from contextlib import closing, suppress
@@ -68,7 +69,12 @@ def check_server(settings: NodeOptions, survey: Survey, *, is_running: bool) -> 
 
 def unreadable_directory(path: Path, error: OSError) -> Checked:
     """The problem of a directory whose check has ended with an error."""
-    return Checked(_DIRECTORY, path, f"cannot be read ({error})")
+    return Checked(_DIRECTORY, path, _failure(error))
+
+
+def _failure(error: Exception) -> str:
+    is_read_only = isinstance(error, OSError) and error.errno == errno.EROFS
+    return f"cannot be {'verified on a read-only file system' if is_read_only else 'read'} ({error})"
 
 
 def _in_directory(path: Path, checks: Iterator[Checked]) -> Iterator[Checked]:
@@ -102,7 +108,7 @@ def check_database(database: Path, survey: Survey | None, *, is_running: bool) -
         problem = problem or (verify_database(database) if has_sums else "")
     except (Corrupt, OSError, UnicodeDecodeError, sqlite3.Error) as error:
         is_damaged = is_damage(error) if isinstance(error, sqlite3.Error) else not isinstance(error, OSError)
-        return Checked("database", database, f"{'is damaged' if is_damaged else 'cannot be read'} ({error})"), lineage
+        return Checked("database", database, f"is damaged ({error})" if is_damaged else _failure(error)), lineage
     checks = "structure and page checksums verified" if has_sums else "structure verified; it has no page checksums"
     detail = f"id {lineage.database_id}, position {lineage.position}; {checks}" if lineage.runs else checks
     return Checked("database", database, problem, "" if problem else detail), lineage
@@ -156,7 +162,7 @@ def _check_standby(settings: NodeOptions, survey: Survey, path: Path, *, compare
     except (Corrupt, OSError, sqlite3.Error) as error:
         if isinstance(error, OSError) and Path(str(error.filename)).is_relative_to(database.parent):
             return unreadable_directory(root, error)
-        return Checked("standby", path, f"cannot be read ({error})")
+        return Checked("standby", path, _failure(error))
     checks = [*(["page checksums verified"] * has_sums), *(["equal to the database"] * compare)]
     return Checked("standby", path, problem, "" if problem else ", ".join(checks) or "not verified")
 

@@ -1,5 +1,7 @@
 """The check and the recovery of a server's database when files on one disk cannot be looked up."""
 
+import errno
+import os
 import shutil
 from argparse import Namespace
 from pathlib import Path
@@ -35,6 +37,14 @@ def status(machine: Machine, monkeypatch, capsys, failed: Path) -> tuple[int, st
     fail_lookups(monkeypatch, failed)
     capsys.readouterr()
     return database_commands.run(Namespace(verb="status"), machine.settings), capsys.readouterr().out
+
+
+def shut_down(monkeypatch, failed: Path) -> None:
+    """As ext4 after a fatal error: lookups succeed from the cache, but no file can be opened."""
+    lookups = {name: getattr(os, name) for name in ("stat", "lstat")}
+    fail_files(monkeypatch, failed)
+    for name, function in lookups.items():
+        monkeypatch.setattr(os, name, function)
 
 
 def standbys_are_verified(machine: Machine, printed: str) -> bool:
@@ -111,11 +121,11 @@ def test_no_standby_is_blamed_for_the_commit_lock(machine, capsys):
     assert standbys_are_verified(machine, printed)
 
 
-@pytest.mark.parametrize("failed", ["data", "data/metadata"])
-def test_a_standby_is_accepted_in_its_place_while_the_disk_of_the_database_fails(machine, monkeypatch, failed):
+@pytest.mark.parametrize(("fail", "failed"), [(fail_files, "data"), (fail_files, "data/metadata"), (shut_down, "data")])
+def test_a_standby_is_accepted_in_its_place_while_the_disk_of_the_database_fails(machine, monkeypatch, fail, failed):
     standby = machine.place("a")
     with monkeypatch.context() as failure:
-        fail_files(failure, machine.root / failed)
+        fail(failure, machine.root / failed)
         assert machine.accept(standby.root) == 0
         machine.start()
         assert machine.directory == standby
@@ -157,8 +167,9 @@ def test_the_files_of_the_standbys_are_checked_while_the_disk_of_the_database_fa
     assert f"{machine.place('b').root} lacks the master key" in printed
 
 
-def test_the_command_that_a_refused_start_names_works_while_the_first_disk_fails(machine, monkeypatch):
-    fail_files(monkeypatch, machine.root / "data")
+@pytest.mark.parametrize("fail", [fail_files, shut_down])
+def test_the_command_that_a_refused_start_names_works_while_the_first_disk_fails(machine, monkeypatch, fail):
+    fail(monkeypatch, machine.root / "data")
     machine.start()
     machine.put("two")
     machine.work()
@@ -175,3 +186,19 @@ def test_an_unreadable_lock_of_one_disk_does_not_prevent_a_start(machine, monkey
     fail_files(monkeypatch, machine.root / "c/lock")
     machine.start()
     assert machine.names() == ["one"]
+
+
+def test_a_read_only_file_system_is_not_taken_for_damage(machine, monkeypatch, capsys):
+    open_file = os.open
+
+    def open_read_only(path, flags, *arguments, **options):
+        if flags & os.O_ACCMODE and Path(path).is_relative_to(machine.directory.root):
+            raise OSError(errno.EROFS, "Read-only file system", str(path))
+        return open_file(path, flags, *arguments, **options)
+
+    monkeypatch.setattr(os, "open", open_read_only)
+    assert database_commands.run(Namespace(verb="status"), machine.settings) == 1
+    printed = capsys.readouterr().out
+    assert f"{machine.directory.database} cannot be verified on a read-only file system" in printed
+    assert "cannot be read" not in printed
+    assert standbys_are_verified(machine, printed)
