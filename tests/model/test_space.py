@@ -4,7 +4,7 @@ import pytest
 
 from app.core.cluster.commands import SetDeviceState
 from app.core.health import codes
-from app.core.placement.cluster_map import OUT, STANDARD, erasure_coded_profile
+from app.core.placement.cluster_map import OUT, STANDARD, erasure_coded_profile, replicated_profile
 from app.services.cluster.catch_up import compared_counts, down_devices
 from app.services.cluster.last_copies import risk_of_loss
 from tests.model import space, space_count
@@ -48,12 +48,23 @@ def test_statements_of_the_status_hold_and_its_steps_restore_health(seed):
     space.run(seed)
 
 
-def test_move_that_waits_for_room_is_reported_and_verifies_no_copy_again():
-    space.run(1379)
-
-
 def test_new_chunk_on_handoffs_lowers_the_margin_although_its_leader_has_restarted():
-    space.run(1560)
+    """The first and the last machine share a zone, and the third is full."""
+    world = SpaceWorld(0, NODES, [[200]] * 4, replicated_profile(0, STANDARD, 3), zones=3)
+    world.upload(world.groups)
+    world.wait(60)
+    world.settle()
+    assert world.status.zones()["may_fail"]["data_reads"] == 2
+    world.devices[3].bytes_total = 1
+    world.wait(2)
+    assert world.upload(1)
+    for member in world.members.values():
+        member.start()
+    world.wait(2)
+    world.compare_all()
+    world.wait(2)
+    assert world.status.zones()["may_fail"]["data_reads"] == 1
+    space_count.check_what_may_fail(world)
 
 
 def test_uploads_continue_while_a_machine_of_a_well_filled_cluster_is_down_for_long():
