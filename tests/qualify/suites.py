@@ -55,7 +55,8 @@ class Suite(NamedTuple):
     def runs_alone(self) -> bool:
         """Whether its result depends on times that it measures, or it keeps two cores busy by itself."""
         is_busy = self.family in ("gate", "kubernetes", "test-system", "workflow")
-        return self.measures or is_busy or self.name.startswith("rollout/node")
+        is_timed = self.measures or self.family == "failovers"
+        return is_timed or is_busy or self.name.startswith("rollout/node")
 
     @property
     def has_containers(self) -> bool:
